@@ -84,6 +84,8 @@ store="the embedded store"
 if [ -n "$redis" ]; then
     namespace=demo-$(od -An -N6 -tx1 /dev/urandom | tr -d ' ')
     export HOURHAND_STORE="$redis" HOURHAND_NAMESPACE="$namespace"
+    # The jobs of the demo needn't survive a restart.
+    export HOURHAND_ACCEPT_LOSSY_REDIS=on
     store="Redis, in the namespace $namespace"
     # A runner would wait for a Redis that doesn't answer.
     hourhand runner list >/dev/null

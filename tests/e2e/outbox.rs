@@ -9,6 +9,7 @@ mod losses;
 mod model;
 mod operating;
 mod order;
+mod owners;
 mod resends;
 mod results;
 mod rotation;

@@ -1,4 +1,4 @@
-//! Jobs wait for a table that is not drained, visibly and for a limited time. The model tests that their cancels hold.
+//! Jobs wait for a table that is not drained, visibly, and for a limited time unless it is unreadable. The model tests that their cancels hold.
 
 use serde_json::json;
 
@@ -71,6 +71,30 @@ fn a_hold_is_shown_spares_other_kinds_and_ends_for_a_removed_table() {
     eventually("the next runner doesn't wait", || {
         terms(&shop).is_empty().then_some(())
     });
+}
+
+#[test]
+fn jobs_wait_for_an_unreadable_table_unless_hold_is_set() {
+    let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
+    shop.enqueue(&["paid", "unpaid"].map(|id| shop.writing("write", id)));
+    shop.insert(&[cancel("paid")]);
+    shop.db.sql("alter table hourhand_outbox rename to away");
+
+    let mut drainer = shop.runner();
+    let mut plain = shop.plain_runner();
+    shows(&["until a runner can read it"], || {
+        shop.here.ok(&["job", "show", "paid"])
+    });
+    shop.db.sql("alter table away rename to hourhand_outbox");
+    shop.here.job_in("unpaid", "completed");
+    assert_eq!(shop.here.job("paid")["state"], "cancelled");
+    drop((drainer.stop(), plain.stop()));
+
+    shop.db.sql("alter table hourhand_outbox rename to away");
+    shop.configure("outbox = { kinds = ['write'], hold = '1s' }");
+    shop.enqueue(&[shop.writing("write", "punctual")]);
+    let _drainer = shop.runner();
+    shop.here.job_in("punctual", "completed");
 }
 
 #[test]

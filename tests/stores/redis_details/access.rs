@@ -109,7 +109,7 @@ async fn a_user_without_permission_is_refused() {
             .query(&mut server.client())
             .expect("a user");
         let options = RedisOptions {
-            wait_replicas: 1,
+            wait_replicas: Some(1),
             ..RedisOptions::default()
         };
         let store = connect_with(

@@ -862,7 +862,7 @@ async fn a_listener_follows_when_the_server_was_demoted_without_a_word() {
 async fn an_enqueue_that_waits_for_replicas_keeps_no_other_call_waiting() {
     let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
     let options = RedisOptions {
-        wait_replicas: 1,
+        wait_replicas: Some(1),
         ..RedisOptions::default()
     };
     let store = connect_with(&primary.url(), options);

@@ -114,8 +114,10 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
             row("private_volumes", "SWITCH", "off", RUN,
                 "Skip the check of owners and modes of cache_dir and state_dir: on or off. Turn it on only \
                  if no other user can reach them, as in a pod"),
-            row("wait_replicas", "N", "0", ENQUEUE,
+            row("wait_replicas", "N", "1 with two or more replicas, else 0", ENQUEUE,
                 "Redis only: replicas that must have a job before it counts as enqueued, 0 to 100"),
+            row("accept_lossy_redis", "SWITCH", "off", RUN,
+                "Create and use a store on a Redis that is set up to lose jobs, such as a cache: on or off"),
         ],
     },
     SettingsHelpSection {

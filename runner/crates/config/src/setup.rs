@@ -24,6 +24,19 @@ pub fn open_store(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError
     open(settings, redis_options(settings))
 }
 
+/// Opens a store that this machine has used before. It goes on even if its Redis is empty now, and
+/// would be refused for a new store.
+///
+/// # Errors
+/// As [`open_store`].
+pub fn open_store_in_use(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
+    let options = RedisOptions {
+        is_in_use: true,
+        ..redis_options(settings)
+    };
+    open(settings, options)
+}
+
 /// Opens the configured store a second time: on Redis, with connections of its own.
 ///
 /// # Errors
@@ -53,6 +66,7 @@ pub fn open_cluster(settings: &StoreSettings) -> Result<Option<ClusterStore>, St
 fn redis_options(settings: &StoreSettings) -> RedisOptions {
     RedisOptions {
         wait_replicas: settings.wait_replicas,
+        accept_lossy_redis: settings.accept_lossy_redis,
         id_memory: settings.id_memory,
         lease: settings.lease,
         ..RedisOptions::default()

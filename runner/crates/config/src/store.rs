@@ -14,6 +14,7 @@ use hourhand_util::units;
 use {hourhand_redis as redis, hourhand_sqlite as sqlite};
 
 use crate::reader::SettingsReader;
+use crate::values::parse_switch;
 use crate::{SettingLayers, ValidationErrors, unclear_store};
 
 /// The default store: a file in the working directory.
@@ -261,8 +262,10 @@ pub struct StoreSettings {
     pub namespace: Name,
     /// What an enqueued job survives in an embedded store. Redis has its own settings for that.
     pub durability: Durability,
-    /// How many replicas of Redis must have a job before it counts as enqueued. 0 for an embedded store.
-    pub wait_replicas: u32,
+    /// How many replicas of Redis must have a job before it counts as enqueued. `None` adapts to the server.
+    pub wait_replicas: Option<u32>,
+    /// Whether the user accepts a Redis that is set up to lose jobs.
+    pub accept_lossy_redis: bool,
     /// How long ids of finished jobs are remembered, and how many.
     pub id_memory: IdRetention,
     /// The lease of the runner that opens it.
@@ -292,6 +295,7 @@ impl StoreSettings {
         let mut reader = SettingsReader::new(layers);
         let namespace = reader.get_or_default("namespace", parse_namespace);
         let durability = reader.get_or_default("durability", parse_durability);
+        let accept_lossy_redis = reader.get_or_default("accept_lossy_redis", parse_switch);
         let id_memory = read_id_retention(&mut reader);
 
         let mut parse_url = |flag: &str, text: &str| match StoreUrl::from_setting(text) {
@@ -324,7 +328,8 @@ impl StoreSettings {
             url,
             namespace: namespace.clone(),
             durability,
-            wait_replicas: 0,
+            wait_replicas: Some(0),
+            accept_lossy_redis,
             id_memory,
             lease: None,
         };
@@ -351,7 +356,8 @@ pub(super) fn read(reader: &mut SettingsReader<'_>) -> StoreSettings {
         url,
         namespace: reader.get_or_default("namespace", parse_namespace),
         durability: reader.get_or_default("durability", parse_durability),
-        wait_replicas: reader.get_or_default("wait_replicas", parse_replicas),
+        wait_replicas: reader.get("wait_replicas", parse_replicas),
+        accept_lossy_redis: reader.get_or_default("accept_lossy_redis", parse_switch),
         id_memory: read_id_retention(reader),
         lease: None,
     };
@@ -383,7 +389,7 @@ fn unsupported_setting_problem(
         ));
     }
 
-    if *wait_replicas == 0 {
+    if matches!(wait_replicas, None | Some(0)) {
         return None;
     }
     let origin = reader.origin("wait_replicas")?;

@@ -676,7 +676,7 @@ fn a_durability_that_the_store_cannot_keep_is_refused() {
 fn wait_replicas_needs_redis_and_a_number_up_to_100() {
     let redis = ("HOURHAND_STORE", "redis://h");
     let settings = resolve_runner(&[], &[redis], "wait_replicas = 2\n").expect("valid");
-    assert_eq!(settings.store.wait_replicas, 2);
+    assert_eq!(settings.store.wait_replicas, Some(2));
 
     for text in ["some", "-1", "101", "1.5", ""] {
         let problems = resolve_runner(&[("wait_replicas", text)], &[redis], "")

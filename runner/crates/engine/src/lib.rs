@@ -46,7 +46,7 @@ mod upkeep;
 mod webhooks;
 mod wiring;
 
-pub use outbox::WhenToDrainOutboxTables;
+pub use outbox::{OutboxDrainError, WhenToDrainOutboxTables, ownership as outbox_ownership};
 pub use process::handle::{RunnerHandle, RunnerServices};
 pub use process::reload::SettingsRereader;
 pub use run::observer::AttemptObserver;
@@ -183,7 +183,7 @@ impl Runner {
 
         let operator = Arc::new(setup::operator_for_runner(&settings.operator)?);
         let missing_file = settings.store.missing_file();
-        let store = setup::open_store(&settings.store)?;
+        let store = starting::open_store(&settings)?;
         status.set_store(store.clone());
         if let Some(file) = missing_file {
             tracing::info!(file = %file.display(), "there is no store yet: making it");

@@ -8,6 +8,8 @@
 //! Two rules keep a job from starting before its committed cancel:
 //! 1. A row is read with the later rows of its id ([`batch`]), and the store applies them in one step ([`command`]).
 //! 2. No runner starts jobs of a table's kinds while the table is behind ([`lag_gate`]).
+//!
+//! Only the store that owns a table drains it ([`ownership`]).
 
 mod batch;
 mod batch_processor;
@@ -19,6 +21,7 @@ mod lag_gate;
 mod mark;
 #[cfg(test)]
 mod model;
+pub mod ownership;
 mod plan;
 mod request;
 mod send;
@@ -34,7 +37,9 @@ use hourhand_core::names::Name;
 use hourhand_core::outbox::OutboxRowId;
 use hourhand_fleet::outbox_report::OutboxDrainFailureSource;
 use hourhand_sql::DatabaseSettings;
-use hourhand_sql::outbox::{LockedOutboxTable, OutboxRowState, OutboxSettings, OutboxTable};
+use hourhand_sql::outbox::{
+    LockedOutboxTable, OutboxOwner, OutboxRowState, OutboxSettings, OutboxTable,
+};
 use hourhand_store::StoreError;
 use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
 use hourhand_telemetry::metrics::OutboxTableMonitor;
@@ -47,6 +52,7 @@ pub(crate) use self::drainers::OutboxDrainerSet;
 pub use self::drainers::WhenToDrainOutboxTables;
 pub(crate) use self::lag_gate::OutboxLagGate;
 use self::mark::OutboxDataLossDetector;
+use self::ownership::{ForeignOutboxTable, OutboxOwnership};
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::store_handle::StoreHandle;
 use crate::liveness::store_health::RetryDelay;
@@ -64,21 +70,23 @@ const DELETE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Why a batch was not finished.
 #[derive(Debug, thiserror::Error)]
-enum OutboxDrainError {
+pub enum OutboxDrainError {
+    /// The application's database has failed.
     #[error(transparent)]
     Database(#[from] hourhand_sql::SqlDriverError),
+    /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error(
-        "it has rows that were sent to another store: if that store is out of use, run `hourhand dev --take-outbox`"
-    )]
-    OtherStore,
+    /// The table belongs to another store.
+    #[error("{0}")]
+    Foreign(ForeignOutboxTable),
 }
 
 /// Drains one table.
 struct OutboxDrainer {
     table: OutboxTable,
     name: Name,
+    ownership: OutboxOwnership,
     processor: OutboxBatchProcessor,
     store_handle: Arc<StoreHandle>,
     heartbeat: Arc<HeartbeatSender>,
@@ -104,18 +112,20 @@ impl OutboxDrainer {
         runner: &SharedRunnerState,
         heartbeat: &Arc<HeartbeatSender>,
         gate: &Arc<OutboxLagGate>,
-        stops_for_other_store: bool,
+        policy: WhenToDrainOutboxTables,
     ) -> Self {
         let store_handle = &runner.store_handle;
         let name = database.name.clone();
+        let address =
+            ownership::owner_address(&*store_handle.store, &settings.store, &settings.host);
 
         Self {
             table: OutboxTable::new(Arc::clone(database)),
+            ownership: OutboxOwnership::new(name.clone(), address, policy),
             processor: OutboxBatchProcessor::new(
                 name.clone(),
                 outbox_settings.clone(),
                 settings.retention.finished,
-                stops_for_other_store,
             ),
             store_handle: Arc::clone(store_handle),
             heartbeat: Arc::clone(heartbeat),
@@ -202,7 +212,12 @@ impl OutboxDrainer {
                 self.needs_heartbeat = true;
                 OutboxDrainFailureSource::Store
             }
-            OutboxDrainError::OtherStore => OutboxDrainFailureSource::Store,
+            OutboxDrainError::Foreign(_) => {
+                if !self.ownership.holds_jobs_if_foreign() {
+                    self.record_drained_until(StoreTimestamp::current(&self.store_handle));
+                }
+                OutboxDrainFailureSource::Owner
+            }
         };
 
         let reason = error.to_string();
@@ -219,6 +234,8 @@ impl OutboxDrainer {
 
     /// Polls the table, sends a batch, and deletes old rows. True if there may be more to do now.
     async fn drain_once(&mut self) -> Result<bool, OutboxDrainError> {
+        self.require_own_table().await?;
+
         let began_at = StoreTimestamp::current(&self.store_handle);
         let is_publish_due = monotonic() >= self.next_count;
         let oldest_age = self
@@ -258,9 +275,9 @@ impl OutboxDrainer {
         // Times of rows are compared with the store's clock, which the first heartbeat reads.
         if has_work
             && self.store_handle.clock().is_some()
-            && let Some(locked_table) = self.table.try_begin_drain().await?
+            && let Some((locked_table, owner)) = self.begin_turn().await?
         {
-            has_more_to_send = self.send_and_commit_batch(locked_table).await?;
+            has_more_to_send = self.send_and_commit_batch(locked_table, &owner).await?;
             if !has_more_to_send {
                 self.record_drained_until(began_at);
             }
@@ -268,6 +285,54 @@ impl OutboxDrainer {
 
         let has_more_to_delete = self.delete_old_rows_if_due().await?;
         Ok(has_more_to_send || has_more_to_delete)
+    }
+
+    /// Fails while the table is known to belong to another store, even if it has no waiting row.
+    async fn require_own_table(&mut self) -> Result<(), OutboxDrainError> {
+        let Some(foreign) = self.ownership.foreign.clone() else {
+            return Ok(());
+        };
+
+        match self.begin_turn().await? {
+            Some((locked_table, _)) => locked_table.roll_back().await,
+            None => return Err(OutboxDrainError::Foreign(foreign)),
+        }
+        self.loss_detector.suspect_missing_rows();
+        Ok(())
+    }
+
+    /// Locks the table, if it belongs to this store. `None` if another runner has its turn.
+    async fn begin_turn(
+        &mut self,
+    ) -> Result<Option<(LockedOutboxTable, OutboxOwner)>, OutboxDrainError> {
+        let Some(mut locked_table) = self.table.try_begin_drain().await? else {
+            return Ok(None);
+        };
+
+        let store = &*self.store_handle.store;
+        let may_be_emptied = self.loss_detector.suspects_loss();
+        match self
+            .ownership
+            .verify(store, &mut locked_table, may_be_emptied)
+            .await
+        {
+            Ok(owner) => Ok(Some((locked_table, owner))),
+            Err(error) => {
+                locked_table.roll_back().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn commit_turn(
+        &mut self,
+        mut locked_table: LockedOutboxTable,
+        owner: &OutboxOwner,
+    ) -> Result<(), hourhand_sql::SqlDriverError> {
+        locked_table.record_owner(owner).await?;
+        locked_table.commit().await?;
+        self.ownership.record_turn();
+        Ok(())
     }
 
     /// The store may be back with a loss of data, which a heartbeat shows. Also, a runner that is
@@ -293,9 +358,9 @@ impl OutboxDrainer {
     /// Stores the table's kinds and hold time, for runners that start while no drainer is live.
     async fn publish_hold_settings(&self) -> Result<(), StoreError> {
         let outbox_settings = &self.processor.outbox_settings;
+        let max_ms = outbox_settings.hold_ms.unwrap_or(lag_gate::HOLD_MS_DEFAULT);
         let json =
-            serde_json::json!({"kinds": outbox_settings.kinds, "max_ms": outbox_settings.hold_ms})
-                .to_string();
+            serde_json::json!({"kinds": outbox_settings.kinds, "max_ms": max_ms}).to_string();
 
         match own::read_one(&*self.store_handle.store, OutboxWaitSettingsKey(&self.name)).await? {
             Some(stored) if stored == json => Ok(()),
@@ -332,6 +397,7 @@ impl OutboxDrainer {
     async fn send_and_commit_batch(
         &mut self,
         mut locked_table: LockedOutboxTable,
+        owner: &OutboxOwner,
     ) -> Result<bool, OutboxDrainError> {
         let store_handle = &self.store_handle;
         let store_now = || StoreTimestamp::current(store_handle);
@@ -348,15 +414,11 @@ impl OutboxDrainer {
         let summary = match result {
             Ok(summary) => summary,
             Err(error) => {
-                if matches!(error, OutboxDrainError::OtherStore) {
-                    // No row will come, so no job needs to wait for one.
-                    self.record_drained_until(store_now());
-                }
                 locked_table.roll_back().await;
                 return Err(error);
             }
         };
-        locked_table.commit().await?;
+        self.commit_turn(locked_table, owner).await?;
 
         self.loss_detector.clear_suspicion();
         if summary.counts.refused > 0 {
@@ -386,7 +448,7 @@ impl OutboxDrainer {
     }
 
     /// True if there may be more rows to delete.
-    async fn delete_old_rows_if_due(&mut self) -> Result<bool, hourhand_sql::SqlDriverError> {
+    async fn delete_old_rows_if_due(&mut self) -> Result<bool, OutboxDrainError> {
         if monotonic() < self.next_delete {
             return Ok(false);
         }
@@ -406,15 +468,15 @@ impl OutboxDrainer {
     }
 
     /// Deletes a page of old rows. True if there may be more.
-    async fn delete_old_rows(&mut self) -> Result<bool, hourhand_sql::SqlDriverError> {
-        let Some(mut locked_table) = self.table.try_begin_drain().await? else {
+    async fn delete_old_rows(&mut self) -> Result<bool, OutboxDrainError> {
+        let Some((mut locked_table, owner)) = self.begin_turn().await? else {
             return Ok(false);
         };
 
         let keep = self.processor.outbox_settings.keep;
         let began_at = DatabaseTimestamp::turn_began(&locked_table);
         let has_more = locked_table.delete_old(keep).await?;
-        locked_table.commit().await?;
+        self.commit_turn(locked_table, &owner).await?;
 
         if !has_more && monotonic() >= self.next_result_cleanup {
             self.next_result_cleanup = monotonic() + keep / 4;

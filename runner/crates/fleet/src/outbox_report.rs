@@ -23,6 +23,8 @@ pub enum OutboxDrainFailureSource {
     Database,
     /// Hourhand's store.
     Store,
+    /// The table belongs to another store.
+    Owner,
 }
 
 /// An outbox table, as one runner has last seen it.
@@ -42,10 +44,18 @@ impl OutboxTableHealthReport {
         Duration::from_millis(self.waited_ms)
     }
 
+    /// Whether the runner gets at the table's rows. A store that refuses them doesn't count against that.
+    pub fn is_accessible(&self) -> bool {
+        let is_database_failing =
+            matches!(self.obstacle, Some((OutboxDrainFailureSource::Database, _)));
+        self.is_readable && !is_database_failing
+    }
+
     /// Why its rows wait, if they do.
     pub fn delay_cause(&self) -> ProblemCause {
         match self.obstacle {
             Some((OutboxDrainFailureSource::Store, _)) => ProblemCause::UnavailableStore,
+            Some((OutboxDrainFailureSource::Owner, _)) => ProblemCause::Outbox,
             None if self.is_readable => ProblemCause::TooSlow,
             Some((OutboxDrainFailureSource::Database, _)) | None => {
                 ProblemCause::UnavailableDatabase
@@ -59,7 +69,7 @@ impl OutboxTableHealthReport {
             Some((OutboxDrainFailureSource::Store, reason)) => {
                 format!("the store takes no jobs: {reason}")
             }
-            Some((OutboxDrainFailureSource::Database, reason)) => reason.clone(),
+            Some((_, reason)) => reason.clone(),
             None if self.is_readable => {
                 "the runner that drains it is too slow, or waits for an answer".to_owned()
             }
@@ -108,8 +118,12 @@ impl OutboxTableHealthReport {
 pub struct ClaimPauseForOutboxLag {
     /// The setting `outbox.kinds`.
     pub kinds: Vec<String>,
-    /// The setting `outbox.hold`.
+    /// The setting `outbox.hold`, or its default.
     pub max_ms: u64,
+    /// Whether that setting is left out, so that jobs wait without a limit for an inaccessible table.
+    pub is_default: bool,
+    /// Whether they do so now, because no live runner with the table gets at its rows.
+    pub is_unlimited: bool,
     /// The store has the rows that were committed before this time of its clock.
     pub drained_ms: u64,
     /// Whether that time was too old at the last heartbeat.

@@ -16,9 +16,11 @@ use redis::aio::MultiplexedConnection;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-use crate::connection::connect::connect_checked;
+use crate::connection::connect::{HandshakeFacts, connect_checked};
 use crate::connection::errors::store_error;
+use crate::connection::new_store::NewStoreGuard;
 use crate::connection::primary::PrimaryFinder;
+use crate::connection::replica_count::ReplicaCount;
 use crate::connection::stream::ServerEndpoint;
 use crate::connection::traffic::{TrafficMonitor, with_extendable_deadline};
 use crate::format::keys::RedisKeyNames;
@@ -33,7 +35,9 @@ pub(crate) mod errors;
 mod foreign_data;
 pub(crate) mod login;
 mod low_latency;
+pub(crate) mod new_store;
 pub(crate) mod primary;
+mod replica_count;
 pub(crate) mod replicas;
 pub(crate) mod sentinel_address;
 pub(crate) mod slot;
@@ -58,6 +62,7 @@ pub(super) enum ConnectionTarget {
 pub(super) struct OpenedConnection {
     pub(super) connection: MultiplexedConnection,
     pub(super) traffic: Arc<TrafficMonitor>,
+    pub(super) handshake: HandshakeFacts,
     /// For more connections to the same server.
     pub(super) endpoint: Arc<ServerEndpoint>,
     /// The primary's host and port, if a sentinel or a cluster node reported them.
@@ -70,6 +75,13 @@ pub(super) struct ConnectionHandle {
     number: u64,
     connection: MultiplexedConnection,
     traffic: Arc<TrafficMonitor>,
+}
+
+impl ConnectionHandle {
+    /// Whether the server is on another machine.
+    pub(super) fn is_remote(&self) -> bool {
+        self.traffic.is_remote()
+    }
 }
 
 /// One connection, shared by all callers.
@@ -94,6 +106,8 @@ pub(super) struct SharedConnection {
     /// Whether this connection logs a change of the primary. Only one of a store's connections
     /// does.
     logs_failovers: bool,
+    new_store_guard: Arc<NewStoreGuard>,
+    replica_count: ReplicaCount,
 }
 
 /// The live connection and its number. A caller that saw an old one fail must not drop a newer one.
@@ -120,6 +134,7 @@ impl SharedConnection {
         call_timeout: Duration,
         connect_timeout: Duration,
         logs_failovers: bool,
+        new_store_guard: Arc<NewStoreGuard>,
     ) -> Self {
         Self {
             target,
@@ -134,6 +149,8 @@ impl SharedConnection {
             suspect_up_to: AtomicU64::new(0),
             newest_traffic: parking_lot::Mutex::default(),
             logs_failovers,
+            new_store_guard,
+            replica_count: ReplicaCount::default(),
         }
     }
 
@@ -187,6 +204,7 @@ impl SharedConnection {
             self.call_timeout,
             self.connect_timeout,
             logs_failovers,
+            Arc::clone(&self.new_store_guard),
         )
     }
 
@@ -236,6 +254,7 @@ impl SharedConnection {
 
             let opened = self.open().await?;
             *self.newest_traffic.lock() = Arc::clone(&opened.traffic);
+            self.replica_count.record(opened.handshake.online_replicas);
             state.replace_connection(&opened, self.logs_failovers.then_some(&self.label));
 
             if state.number > 1 {
@@ -333,17 +352,18 @@ impl SharedConnection {
             let connect_traffic = Arc::<TrafficMonitor>::default();
             *self.newest_traffic.lock() = Arc::clone(&connect_traffic);
 
-            match &self.target {
+            let opened = match &self.target {
                 ConnectionTarget::Fixed(endpoint) => {
-                    let (connection, traffic) =
+                    let ((connection, traffic), handshake) =
                         connect_checked(endpoint, &self.keys, &self.label, &connect_traffic)
                             .await?;
-                    Ok(OpenedConnection {
+                    OpenedConnection {
                         connection,
                         traffic,
+                        handshake,
                         endpoint: Arc::clone(endpoint),
                         primary_address: None,
-                    })
+                    }
                 }
                 ConnectionTarget::Discovered(finder) => {
                     finder
@@ -353,9 +373,14 @@ impl SharedConnection {
                             self.connect_timeout,
                             &connect_traffic,
                         )
-                        .await
+                        .await?
                 }
-            }
+            };
+
+            self.new_store_guard
+                .check(&opened, &self.keys, &self.label)
+                .await?;
+            Ok(opened)
         })
     }
 

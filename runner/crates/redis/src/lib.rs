@@ -15,6 +15,7 @@ use hourhand_store::checks::random_text;
 use hourhand_store::{IdRetention, Store, StoreError};
 
 pub use self::connection::cluster_address::is_cluster;
+use self::connection::new_store::NewStoreGuard;
 use self::connection::primary::{PrimaryFinder, with_keepalive};
 use self::connection::replicas::ReplicaWaiter;
 use self::connection::stream::ServerEndpoint;
@@ -52,8 +53,15 @@ pub struct RedisOptions {
     /// other programs.
     #[doc(hidden)]
     pub names_within: Duration,
-    /// An enqueue is acknowledged once this many replicas have it; 0 waits for none.
-    pub wait_replicas: u32,
+    /// An enqueue is acknowledged once this many replicas have it; 0 waits for none. With `None`,
+    /// it waits for one while the primary has two or more.
+    pub wait_replicas: Option<u32>,
+    /// Whether a store may be created on a server that is set up to lose jobs, such as a cache.
+    pub accept_lossy_redis: bool,
+    /// Whether this program has used the store before. An empty server has then lost the store,
+    /// which goes on however the server is set up.
+    #[doc(hidden)]
+    pub is_in_use: bool,
     /// How long the jobs that this program finishes keep their ids, and the total size limit of
     /// remembered ids, in bytes.
     #[doc(hidden)]
@@ -72,14 +80,15 @@ pub struct RedisOptions {
 }
 
 impl Default for RedisOptions {
-    /// 5 s per call, 3 s to connect, no wait for replicas, and the default limits for remembered
-    /// ids.
+    /// 5 s per call, 3 s to connect, and otherwise the defaults of the settings.
     fn default() -> Self {
         Self {
             call_timeout: Duration::from_secs(5),
             connect_timeout: Duration::from_secs(3),
             names_within: Duration::from_secs(20),
-            wait_replicas: 0,
+            wait_replicas: None,
+            accept_lossy_redis: false,
+            is_in_use: false,
             id_memory: IdRetention::default(),
             lease: None,
             is_second: false,
@@ -97,6 +106,7 @@ pub struct RedisStore {
     heartbeat_connection: Arc<SharedConnection>,
     /// The connection for enqueues that wait for replicas.
     replicas: Option<Arc<ReplicaWaiter>>,
+    accepts_lossy_server: bool,
     keys: Arc<RedisKeyNames>,
     scripts: Arc<LuaScripts>,
     namespace: Name,
@@ -191,6 +201,9 @@ impl RedisStore {
         };
         let keys = Arc::new(RedisKeyNames::new(namespace, mode, shard));
         let logs_failovers = !options.is_second;
+        // Other shards are empty until they get jobs, so shard 0 decides.
+        let is_check_waived =
+            options.accept_lossy_redis || options.is_in_use || !keys.is_home_shard();
         let connection = SharedConnection::new(
             target,
             label,
@@ -198,10 +211,12 @@ impl RedisStore {
             options.call_timeout,
             options.connect_timeout,
             logs_failovers,
+            Arc::new(NewStoreGuard::new(is_check_waived)),
         );
 
         Ok(Self {
             replicas: ReplicaWaiter::new(options.wait_replicas, &connection).map(Arc::new),
+            accepts_lossy_server: options.accept_lossy_redis,
             heartbeat_connection: Arc::new(connection.second_connection()),
             connection: Arc::new(connection),
             keys,

@@ -4,6 +4,7 @@
 
 mod check;
 mod drain;
+mod owner;
 mod statements;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 
 pub use self::drain::LockedOutboxTable;
+pub use self::owner::OutboxOwner;
 pub use self::statements::schema;
 use self::statements::{OutboxSqlBuilder, READ_ONLY};
 use crate::database::{Database, internal_limits, internal_query, read_internal, with_timeout};
@@ -38,8 +40,8 @@ pub struct OutboxSettings {
     pub queues: Vec<String>,
     /// How long a sent row stays, so that it can be sent again.
     pub keep: Duration,
-    /// How long jobs of these kinds wait while the table is not drained, in milliseconds.
-    pub hold_ms: u64,
+    /// How long jobs of these kinds wait at most while the table is not drained, in milliseconds, if that is set.
+    pub hold_ms: Option<u64>,
 }
 
 /// The column `state`.
@@ -53,6 +55,8 @@ pub enum OutboxRowState {
     Refused = 2,
     /// A sent cancel or reschedule that is kept beyond `keep`, because it may apply to a refused row.
     Held = 3,
+    /// An old row that stays only because it notes the table's [owner](OutboxOwner).
+    OwnerOnly = 4,
 }
 
 /// A row of the outbox table.
@@ -253,10 +257,10 @@ impl OutboxTable {
         after: Option<i64>,
         limit: usize,
     ) -> Result<Vec<OutboxRow>, SqlDriverError> {
-        let condition = statements::after_seq(
-            after.unwrap_or(-i64::MAX),
-            "state in (1, 3) and error like '%:%'",
-        );
+        let reasons =
+            OutboxRowResult::IGNORED.map(|result| format!("error like '{}:%'", result.as_str()));
+        let is_ignored = format!("state in (1, 3) and ({})", reasons.join(" or "));
+        let condition = statements::after_seq(after.unwrap_or(-i64::MAX), &is_ignored);
         self.connect().await?.select_rows(&condition, limit).await
     }
 
@@ -383,13 +387,16 @@ fn next_row(values: &mut impl Iterator<Item = SqlValue>, read_at: Monotonic) -> 
     let job = into_bytes(values.next()?);
     let created_ms = time(values.next()?);
     let read_ms = time(values.next()?);
-    let error = values
-        .next()
-        .filter(|error| *error != SqlValue::Null)
-        .map(text);
+    let mut error = text(values.next()?);
     let is_waiting = to_integer(&values.next()?) == 1;
     let was_sent = to_integer(&values.next()?) == 1;
     let result_word = text(values.next()?);
+
+    if is_waiting || was_sent {
+        let (own_text, _) = owner::split_note(&error);
+        error.truncate(own_text.len());
+    }
+    let error = (!error.is_empty()).then_some(error);
 
     // The text of an ignored row begins with its result too.
     let word_in_error = error.as_deref().and_then(|error| error.split(':').next());

@@ -94,9 +94,9 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
     settings.state_dir = dev_dir.join("state");
 
     let outbox_policy = if args.take_outbox {
-        WhenToDrainOutboxTables::Always
+        WhenToDrainOutboxTables::TakingOver
     } else if application_handlers.is_some() || projects.iter().all(HandlerProject::is_webhook) {
-        WhenToDrainOutboxTables::UnlessForeign
+        WhenToDrainOutboxTables::IfSameIdentity
     } else {
         WhenToDrainOutboxTables::Never
     };

@@ -477,7 +477,7 @@ async fn a_shard_that_refuses_or_lacks_replicas_holds_up_no_other_jobs_of_an_out
         &fixture.cluster,
         NAMESPACE,
         RedisOptions {
-            wait_replicas: 1,
+            wait_replicas: Some(1),
             ..RedisOptions::default()
         },
     );

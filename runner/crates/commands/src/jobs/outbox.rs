@@ -1,4 +1,6 @@
-//! `outbox`: lists, retries and deletes rows of an outbox table. It needs the application's database, and no store.
+//! `outbox`: lists, retries and deletes rows of an outbox table. That needs the application's database, and no store.
+
+mod take;
 
 use std::sync::Arc;
 
@@ -50,6 +52,14 @@ pub enum OutboxCommand {
     /// If one of the rows is not a refused row, the command changes nothing, and exits with 3.
     #[command(override_usage = "hourhand outbox delete [OPTIONS] [DATABASE] <ROW...|--all>")]
     Delete(OutboxRowSelectionArgs),
+    /// Make this store the owner of an outbox table
+    ///
+    /// Only the owner's runners read a table. Use this command after you have moved to another store or namespace, and
+    /// stop the old runners first. Sent rows that this store doesn't have become jobs again.
+    Take {
+        /// A database of the settings file; needed if several have an outbox
+        database: Option<String>,
+    },
 }
 
 /// The states that can be listed.
@@ -123,7 +133,9 @@ pub async fn run(
     hourhand_config::all_problems(&context.layers, &context.machine).into_result(())?;
 
     let (database, words) = match command {
-        OutboxCommand::List { database, .. } => (database.as_deref(), &[][..]),
+        OutboxCommand::List { database, .. } | OutboxCommand::Take { database } => {
+            (database.as_deref(), &[][..])
+        }
         OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => {
             selection.database_and_rows(context)
         }
@@ -159,6 +171,7 @@ pub async fn run(
             )
             .await
         }
+        OutboxCommand::Take { .. } => take::run(context, &table).await,
     };
     table.close().await;
     result.map(|()| ExitCode::Done)

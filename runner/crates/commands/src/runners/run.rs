@@ -43,7 +43,7 @@ pub fn run(context: &mut CommandContext, until_idle: bool) -> Result<ExitCode, A
 
     let runner = Runner::new(settings.clone())
         .rereading_settings(rereader)
-        .draining_outboxes(WhenToDrainOutboxTables::Always)
+        .draining_outboxes(WhenToDrainOutboxTables::IfOwner)
         .exporting_traces();
     let status = runner.status();
 

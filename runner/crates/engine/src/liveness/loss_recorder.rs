@@ -56,6 +56,17 @@ impl LastSeenStorePosition {
     }
 }
 
+/// The file with this machine's checkpoint. An embedded store has none, because it loses data only
+/// if a user replaces its file.
+pub(crate) fn checkpoint_path(settings: &RunnerSettings, store: &dyn Store) -> Option<PathBuf> {
+    if settings.store.url.file().is_some() {
+        return None;
+    }
+
+    let name = &sha256_of(store.describe().as_bytes())[..16];
+    Some(settings.state_dir.join("stores").join(name))
+}
+
 /// Keeps this machine's checkpoint, and records losses as events.
 #[derive(Default)]
 pub(crate) struct DataLossRecorder {
@@ -78,15 +89,10 @@ struct DataLossRecorderState {
 impl DataLossRecorder {
     /// Reads the checkpoint's file, and keeps it current from now on. Call it before the first heartbeat.
     pub(crate) fn open_file(&self, settings: &RunnerSettings, store: &dyn Store) {
-        // An embedded store loses data only if a user replaces its file.
-        if settings.store.url.file().is_some() {
+        let Some(path) = checkpoint_path(settings, store) else {
             return;
-        }
-
-        let name = &sha256_of(store.describe().as_bytes())[..16];
-        let file = self
-            .file
-            .get_or_init(|| settings.state_dir.join("stores").join(name));
+        };
+        let file = self.file.get_or_init(|| path);
 
         let mut state = self.state.lock();
         state.is_from_file = true;

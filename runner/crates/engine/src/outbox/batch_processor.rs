@@ -26,8 +26,6 @@ pub(super) struct OutboxBatchProcessor {
     pub(super) outbox_settings: OutboxSettings,
     pub(super) reader: OutboxBatchReader,
     retention: Retention,
-    /// Whether sent rows that the store lacks belong to another store. Otherwise this store has lost them.
-    stops_for_other_store: bool,
     /// For each of [`OutboxRowResult::IGNORED`], so that frequent cancels without a job hide no lost enqueue.
     ignored_log_throttles: [LogThrottle; 3],
 }
@@ -46,14 +44,12 @@ impl OutboxBatchProcessor {
         database: Name,
         outbox_settings: OutboxSettings,
         retention: Retention,
-        stops_for_other_store: bool,
     ) -> Self {
         Self {
             database,
             outbox_settings,
             reader: OutboxBatchReader::default(),
             retention,
-            stops_for_other_store,
             ignored_log_throttles: std::array::from_fn(|_| LogThrottle::new()),
         }
     }
@@ -129,10 +125,6 @@ impl OutboxBatchProcessor {
         locked_table: &mut LockedOutboxTable,
         intact_until: DatabaseTimestamp,
     ) -> Result<Option<OutboxBatchSummary>, OutboxDrainError> {
-        if self.stops_for_other_store && locked_table.has_sent_after(intact_until.as_ms()).await? {
-            return Err(OutboxDrainError::OtherStore);
-        }
-
         let resent = locked_table.rewind(intact_until.as_ms()).await?;
         if resent == 0 {
             return Ok(None);

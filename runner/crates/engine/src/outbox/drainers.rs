@@ -18,9 +18,12 @@ use crate::shared::runner_state::SharedRunnerState;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhenToDrainOutboxTables {
     Never,
-    /// It leaves alone a table with rows that were sent to another store.
-    UnlessForeign,
-    Always,
+    /// It leaves alone a table that belongs to another store.
+    IfOwner,
+    /// Like `IfOwner`, but an emptied store counts as another one.
+    IfSameIdentity,
+    /// It takes the tables over, and then goes on as with `IfSameIdentity`.
+    TakingOver,
 }
 
 pub(crate) struct OutboxDrainerSet {
@@ -29,7 +32,7 @@ pub(crate) struct OutboxDrainerSet {
     heartbeat: Arc<HeartbeatSender>,
     gate: Arc<OutboxLagGate>,
     loops: LoopMonitor,
-    stops_for_other_store: bool,
+    policy: WhenToDrainOutboxTables,
     /// A drainer ends when its sender is dropped.
     running: BTreeMap<Name, watch::Sender<Arc<DatabaseSettings>>>,
 }
@@ -49,7 +52,7 @@ impl OutboxDrainerSet {
             heartbeat,
             gate,
             loops: loops.clone(),
-            stops_for_other_store: policy == WhenToDrainOutboxTables::UnlessForeign,
+            policy,
             running: BTreeMap::new(),
         }
     }
@@ -77,7 +80,7 @@ impl OutboxDrainerSet {
                     &self.runner,
                     &self.heartbeat,
                     &self.gate,
-                    self.stops_for_other_store,
+                    self.policy,
                 );
                 started.push(Arc::clone(&drainer.may_have_rows));
 

@@ -2,6 +2,9 @@
 //!
 //! Every runner does that, with or without the setting. The drainers' heartbeats report how far a table is drained. A record in
 //! the store names the table to a runner that starts before them. Times are on the store's clock, in milliseconds.
+//!
+//! By default, jobs wait for as long as live runners have the table and can't read it. In all other cases the wait has a
+//! budget, so that a removed setting or a full store stalls nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -10,7 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_live;
-use hourhand_fleet::outbox_report::ClaimPauseForOutboxLag;
+use hourhand_fleet::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
 use hourhand_fleet::peer_reports::PeerReports;
 use hourhand_sql::outbox::OutboxSettings;
 use hourhand_store::records::own::{self, OutboxWaitSettingsKey};
@@ -24,6 +27,8 @@ use crate::run::start_check::StartCheck;
 
 /// How far a table may be behind. A report takes two heartbeats to reach another runner, each up to a second.
 pub(super) const BEHIND_MS_MAX: u64 = 3_000;
+/// The budget without the `outbox.hold` setting.
+pub(super) const HOLD_MS_DEFAULT: u64 = 30_000;
 /// The most that the time between two heartbeats counts. In a longer gap, the runner could not have claimed jobs anyway.
 const HEARTBEAT_GAP_MS_MAX: u64 = 1_500;
 /// How long an expired hold is reported if no runner drains its table.
@@ -56,14 +61,20 @@ impl OutboxLagGateState {
         }
     }
 
-    /// Merges the progress that live runners report. Returns the tables that have a live drainer.
+    /// Merges the progress that live runners report. Returns the tables that have a live drainer, and for each one
+    /// whether any of its drainers gets at its rows.
     fn merge_peer_reports(
         &mut self,
         reply: &HeartbeatReply,
         reports: &PeerReports,
-    ) -> BTreeSet<Name> {
+        own_reports: &BTreeMap<Name, OutboxTableHealthReport>,
+    ) -> BTreeMap<Name, bool> {
         let now_ms = reply.now_us / 1_000;
-        let mut tables_with_drainer = self.own_tables.clone();
+        let mut tables_with_drainer = BTreeMap::new();
+        for name in &self.own_tables {
+            let is_accessible = own_reports.get(name).is_some_and(|it| it.is_accessible());
+            tables_with_drainer.insert(name.clone(), is_accessible);
+        }
 
         for session in &reply.sessions {
             if !is_live(session, now_ms) {
@@ -73,7 +84,7 @@ impl OutboxLagGateState {
                 continue;
             };
 
-            for name in peer.outboxes.keys() {
+            for (name, table) in &peer.outboxes {
                 let peer_hold = peer.holds.get(name);
                 let peer_drained_ms = peer_hold.map_or(0, |peer_hold| peer_hold.drained_ms);
 
@@ -84,8 +95,9 @@ impl OutboxLagGateState {
                 {
                     hold.kinds.clone_from(&peer_hold.kinds);
                     hold.max_ms = peer_hold.max_ms;
+                    hold.is_default = peer_hold.is_default;
                 }
-                tables_with_drainer.insert(name.clone());
+                *tables_with_drainer.entry(name.clone()).or_default() |= table.is_accessible();
             }
         }
         tables_with_drainer
@@ -130,7 +142,8 @@ impl HeartbeatListener for OutboxLagGate {
         reply: &HeartbeatReply,
         peers: &PeerReports,
     ) {
-        for database in self.update_holds(reply, peers) {
+        let own_reports = store_handle.metrics.outboxes.reports();
+        for database in self.update_holds(reply, peers, &own_reports) {
             // The setting may have been removed. A drainer writes the record again.
             drop(own::delete(&*store_handle.store, OutboxWaitSettingsKey(&database)).await);
         }
@@ -143,7 +156,8 @@ impl OutboxLagGate {
         let mut state = self.state.lock();
         let hold = state.tables.entry(database.clone()).or_default();
         hold.kinds.clone_from(&outbox_settings.kinds);
-        hold.max_ms = outbox_settings.hold_ms;
+        hold.max_ms = outbox_settings.hold_ms.unwrap_or(HOLD_MS_DEFAULT);
+        hold.is_default = outbox_settings.hold_ms.is_none();
 
         state.own_tables.insert(database.clone());
         self.has_tables.store(true, SeqCst);
@@ -206,7 +220,12 @@ impl OutboxLagGate {
     }
 
     /// Updates each table's hold. Returns the tables whose hold has just expired without a drainer.
-    fn update_holds(&self, reply: &HeartbeatReply, reports: &PeerReports) -> Vec<Name> {
+    fn update_holds(
+        &self,
+        reply: &HeartbeatReply,
+        reports: &PeerReports,
+        own_reports: &BTreeMap<Name, OutboxTableHealthReport>,
+    ) -> Vec<Name> {
         let mut state = self.state.lock();
         let now_ms = reply.now_us / 1_000;
         let elapsed_ms = match state.last_heartbeat_ms {
@@ -217,18 +236,22 @@ impl OutboxLagGate {
         // The store's clock can be set back.
         state.available_since_ms = Some(state.available_since_ms.unwrap_or(now_ms).min(now_ms));
 
-        let tables_with_drainer = state.merge_peer_reports(reply, reports);
+        let tables_with_drainer = state.merge_peer_reports(reply, reports, own_reports);
         let required_ms = state.required_drained_ms(now_ms);
 
         let mut abandoned = Vec::new();
         state.tables.retain(|name, hold| {
-            let has_drainer = tables_with_drainer.contains(name);
+            let has_drainer = tables_with_drainer.contains_key(name);
             let had_expired = hold.has_expired();
             let was_behind = hold.is_behind;
 
             hold.drained_ms = hold.drained_ms.min(now_ms);
             hold.is_behind = hold.drained_ms < required_ms;
-            if !hold.is_behind {
+            hold.is_unlimited = hold.is_default && tables_with_drainer.get(name) == Some(&false);
+            if hold.is_unlimited {
+                // The whole budget is for catching up afterwards.
+                hold.used_ms = 0;
+            } else if !hold.is_behind {
                 hold.used_ms = hold.used_ms.min(hold.max_ms).saturating_sub(elapsed_ms);
             } else if was_behind {
                 hold.used_ms += elapsed_ms;

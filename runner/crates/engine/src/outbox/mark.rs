@@ -124,6 +124,11 @@ impl LastSentOutboxBatchMarker {
         }
     }
 
+    /// The `sent_at` of the store's last batch. `None` if the store has never got one.
+    pub(super) fn last_sent_at(&self) -> Option<DatabaseTimestamp> {
+        Some(self.entry.sent_at).filter(|sent_at| sent_at.as_ms() > 0)
+    }
+
     /// The time up to which the store has all sent rows.
     pub(super) fn intact_until(&self, suspicion: SuspectedDataLoss) -> DatabaseTimestamp {
         match suspicion.intact_until {
@@ -224,8 +229,7 @@ impl OutboxDataLossDetector {
 
         // The store is back. It may lack batches that came after the last read.
         if !self.has_read_mark {
-            let intact_until = &mut self.suspicion.intact_until;
-            intact_until.get_or_insert(DatabaseTimestamp::MAX);
+            self.suspect_missing_rows();
         }
         self.has_read_mark = true;
 
@@ -242,6 +246,12 @@ impl OutboxDataLossDetector {
             newer
         };
         self.recent_marks = Some([kept, current]);
+    }
+
+    /// Makes the next turn compare the table with the mark.
+    pub(super) fn suspect_missing_rows(&mut self) {
+        let intact_until = &mut self.suspicion.intact_until;
+        intact_until.get_or_insert(DatabaseTimestamp::MAX);
     }
 
     fn suspect_loss(&mut self, store_handle: &StoreHandle, intact_until: DatabaseTimestamp) {

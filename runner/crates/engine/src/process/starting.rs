@@ -19,6 +19,7 @@ use hourhand_util::loop_monitor::LoopMonitor;
 
 use super::moved_store;
 use super::systemd::SystemdNotifier;
+use crate::liveness::loss_recorder::checkpoint_path;
 use crate::liveness::store_health::{RetryDelay, StoreHealth};
 use crate::upkeep::leases;
 use crate::upkeep::session_lock::DeadLocalSessions;
@@ -32,6 +33,15 @@ pub(crate) struct RunnerStartupResult {
     pub(crate) registry: HandlerRegistry,
     /// The store's identity.
     pub(crate) identity: String,
+}
+
+/// Opens the store without connecting. It counts as in use if a runner of this machine has used it.
+pub(crate) fn open_store(settings: &RunnerSettings) -> Result<Arc<dyn Store>, StoreError> {
+    let store = setup::open_store(&settings.store)?;
+    if checkpoint_path(settings, &*store).is_some_and(|path| path.exists()) {
+        return setup::open_store_in_use(&settings.store);
+    }
+    Ok(store)
 }
 
 /// Creates the sandbox and the registry, waits for the store, and reclaims this host's lost jobs.

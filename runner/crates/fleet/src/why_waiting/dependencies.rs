@@ -76,6 +76,12 @@ pub(super) fn waits_for_outbox(kind: &Name, runners: &[&LiveRunner]) -> Option<S
     }
 
     let (database, hold) = last_hold?;
+    if hold.is_unlimited {
+        return Some(format!(
+            "the outbox table of {database}, which may have cancels, until a runner can read it"
+        ));
+    }
+
     let left = human_duration(Duration::from_millis(hold.max_ms - hold.used_ms));
     Some(format!(
         "the outbox table of {database}, which may have cancels, for at most {left} more"

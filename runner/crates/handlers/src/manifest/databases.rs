@@ -16,7 +16,6 @@ use super::CONCURRENCY_MAX;
 
 /// How long an outbox table keeps the rows that are sent.
 const OUTBOX_KEEP_DEFAULT: Duration = Duration::from_secs(3_600);
-const OUTBOX_HOLD_MS_DEFAULT: u64 = 30_000;
 const OUTBOX_HOLD_MS_MAX: u64 = 86_400_000;
 /// The allowed retention of receipts and of sent outbox rows.
 const KEEP_MS_RANGE: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
@@ -93,9 +92,7 @@ fn read_outbox(item: LocatedTomlValue<'_>) -> Option<OutboxSettings> {
     let keep = keys
         .take("keep", |item| item.duration_ms(KEEP_MS_RANGE))
         .map_or(OUTBOX_KEEP_DEFAULT, Duration::from_millis);
-    let hold_ms = keys
-        .take("hold", |item| item.duration_ms(0..=OUTBOX_HOLD_MS_MAX))
-        .unwrap_or(OUTBOX_HOLD_MS_DEFAULT);
+    let hold_ms = keys.take("hold", |item| item.duration_ms(0..=OUTBOX_HOLD_MS_MAX));
     let has_kinds = keys.contains("kinds");
     keys.report_unknown_keys();
 

@@ -77,6 +77,9 @@ fn serialize_seconds<S: Serializer>(
     age.map(|age| age.as_secs()).serialize(serializer)
 }
 
+/// The doctor's checks whose errors mean that the store is set up to lose jobs, or has dropped some.
+const JOB_LOSS_CHECKS: [&str; 4] = ["aof-replay", "dropped-writes", "eviction", "persistence"];
+
 impl FleetProblem {
     pub(super) fn new(
         state: FleetProblemCategory,
@@ -150,6 +153,10 @@ impl FleetProblem {
             | ProblemCause::FailingClaims
             | ProblemCause::RefusingStore
             | ProblemCause::DataLost => true,
+            ProblemCause::StoreAtRisk => self
+                .name
+                .as_deref()
+                .is_some_and(|check| JOB_LOSS_CHECKS.contains(&check)),
             // Clients repeat requests that exceed the rate limit.
             ProblemCause::RefusedEnqueues => self.name.as_deref() != Some("429"),
             _ if self.is_runner_problem(RunnerProblemKind::NoSteps) => true,

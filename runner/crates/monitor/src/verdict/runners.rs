@@ -123,7 +123,7 @@ fn reported_faults<'a>(
             add(
                 ProblemCause::Outbox,
                 database.as_str(),
-                "`outbox.hold` has passed, so cancels can come too late",
+                "the longest wait for it has passed, so cancels can come too late",
             );
         }
     }

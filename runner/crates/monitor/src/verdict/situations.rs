@@ -285,7 +285,7 @@ fn the_faults_that_runners_report_are_problems() {
     check("another runner reads it", outbox(unreadable().with_runner("r2"), true, 0, Some(0)), "failing unavailable_database 1");
     check("refused rows", outbox(fleet(), true, 0, Some(2)), "held refused_rows 2");
 
-    let hold = |used_ms| ClaimPauseForOutboxLag { kinds: vec!["k".to_owned()], max_ms: 9, drained_ms: 0, is_behind: true, used_ms };
+    let hold = |used_ms| ClaimPauseForOutboxLag { kinds: vec!["k".to_owned()], max_ms: 9, is_behind: true, used_ms, ..Default::default() };
     check("jobs wait for an outbox", due(2).edit_report(|it| it.holds = [(name("shop"), hold(1))].into()), "late outbox 2!");
     check("they have waited in vain", fleet().edit_report(|it| it.holds = [(name("shop"), hold(9))].into()), "held outbox 1");
 }
@@ -305,6 +305,11 @@ fn the_faults_of_the_store_come_first() {
     let warning = |check| fleet().with(|it| it.findings = vec![DoctorFinding::around(check, FindingSeverity::Warning, "", "", ""); 2]);
     check("two shards are nearly full", warning("memory"), "failing store_at_risk 1");
     check("a warning that doesn't worsen", warning("clock"), "");
+
+    let error = |check| fleet().with(|it| it.findings = vec![DoctorFinding::around(check, FindingSeverity::Error, "", "", "")]);
+    check("it evicts jobs", error("eviction"), "failing store_at_risk 1!");
+    check("it has the only copy of the jobs", error("persistence"), "failing store_at_risk 1!");
+    check("the user accepts that", warning("persistence"), "");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use hourhand_store::{FindingSeverity, StoreError};
 use super::{FleetProblem, FleetProblemCategory};
 use crate::snapshot::{FleetSnapshot, UnreadableSnapshotPart};
 
-/// The doctor's checks whose warnings count. Its other warnings are about choices, such as a Redis without persistence.
+/// The doctor's checks whose warnings count. Its other warnings are about choices, such as a local Redis without persistence.
 const WORSENING_CHECKS: [&str; 5] = ["clients", "disk", "log-size", "memory", "replication"];
 
 pub(super) fn problems(snapshot: &FleetSnapshot) -> Vec<FleetProblem> {

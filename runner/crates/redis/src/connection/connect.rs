@@ -23,10 +23,23 @@ const VERSION_MIN: u32 = 7;
 const INCOMPATIBLE_SERVERS: [(&str, &str); 1] = [("dragonfly_version:", "Dragonfly")];
 
 /// The number of [`probe_commands`].
-const PROBE_COUNT: usize = 5;
+const PROBE_COUNT: usize = 7;
+/// The positions of some of them.
+const META_PROBE: usize = 4;
+const REPLICATION_PROBE: usize = 5;
+const DATABASE_PROBE: usize = 6;
 
 /// A connection, and its traffic.
 pub(crate) type MonitoredConnection = (MultiplexedConnection, Arc<TrafficMonitor>);
+
+/// What the replies to [`probe_commands`] show.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HandshakeFacts {
+    /// Whether the namespace is known to have no store yet.
+    pub(crate) is_store_missing: bool,
+    /// 0 if the user may not ask.
+    pub(crate) online_replicas: usize,
+}
 
 /// Settings that make the client library skip its own handshake, because the connection is already
 /// logged in.
@@ -74,9 +87,10 @@ pub(crate) async fn connect_checked(
     keys: &RedisKeyNames,
     label: &str,
     connect_traffic: &Arc<TrafficMonitor>,
-) -> Result<MonitoredConnection, StoreError> {
+) -> Result<(MonitoredConnection, HandshakeFacts), StoreError> {
     let logged_in = open_checked_stream(server, keys, label, connect_traffic).await?;
-    into_multiplexed(logged_in, label).await
+    let facts = handshake_facts(&logged_in);
+    Ok((into_multiplexed(logged_in, label).await?, facts))
 }
 
 /// Like [`connect_checked`], but returns the plain stream, for one caller at a time.
@@ -92,7 +106,7 @@ pub(crate) async fn open_checked_stream(
     let logged_in = log_in(server, label, connect_traffic, &probe_commands(keys)).await?;
 
     check_probe_replies(&logged_in, keys, label, ServerMode::Standalone)?;
-    let database_reply = &logged_in.replies[PROBE_COUNT - 1];
+    let database_reply = &logged_in.replies[DATABASE_PROBE];
     database::check(database_reply, server, keys, label, connect_traffic).await?;
 
     Ok(logged_in)
@@ -108,9 +122,8 @@ pub(crate) async fn connect_to_primary(
     label: &str,
     connect_traffic: &Arc<TrafficMonitor>,
     mode: ServerMode,
-) -> Result<MonitoredConnection, StoreError> {
+) -> Result<(MonitoredConnection, HandshakeFacts), StoreError> {
     let mut commands = probe_commands(keys).to_vec();
-    commands.push(info_command("replication"));
     if mode == ServerMode::Cluster {
         commands.push(redis::cmd("CLUSTER").arg("INFO").clone());
     }
@@ -119,12 +132,11 @@ pub(crate) async fn connect_to_primary(
     check_probe_replies(&logged_in, keys, label, mode)?;
     // A cluster has only database 0, but its store gets an id together with that number.
     if keys.is_home_shard() {
-        let database_reply = &logged_in.replies[PROBE_COUNT - 1];
+        let database_reply = &logged_in.replies[DATABASE_PROBE];
         database::check(database_reply, server, keys, label, connect_traffic).await?;
     }
 
-    if let Some(replication_reply) = logged_in.replies.get(PROBE_COUNT)
-        && let Some(replication) = permitted_info(replication_reply, label)?
+    if let Some(replication) = permitted_info(&logged_in.replies[REPLICATION_PROBE], label)?
         && info_field(replication, "role:").is_some_and(|role| role != "master")
     {
         return Err(StoreError::not_ready(format!("{label} is a replica")));
@@ -132,7 +144,7 @@ pub(crate) async fn connect_to_primary(
 
     // A primary that is cut off from its cluster may still answer reads after a replica has
     // replaced it.
-    if let Some(Ok(cluster_info)) = logged_in.replies.get(PROBE_COUNT + 1)
+    if let Some(Ok(cluster_info)) = logged_in.replies.get(PROBE_COUNT)
         && cluster_info.contains("cluster_state:fail")
     {
         return Err(StoreError::not_ready(format!(
@@ -140,21 +152,39 @@ pub(crate) async fn connect_to_primary(
         )));
     }
 
-    into_multiplexed(logged_in, label).await
+    let facts = handshake_facts(&logged_in);
+    Ok((into_multiplexed(logged_in, label).await?, facts))
 }
 
-/// The commands that each new connection sends first. The last one asks for the database number.
+/// The commands that each new connection sends first.
 fn probe_commands(keys: &RedisKeyNames) -> [Cmd; PROBE_COUNT] {
     [
         info_command("server"),
         layout::read_command(keys),
         keys.gates_permission_probe(),
         keys.journals_permission_probe(),
+        redis::cmd("HLEN").arg(keys.global("meta")).clone(),
+        info_command("replication"),
         database::read_command(keys),
     ]
 }
 
-fn info_command(section: &str) -> Cmd {
+fn handshake_facts(logged_in: &LoggedInStream) -> HandshakeFacts {
+    let meta_fields = logged_in.replies[META_PROBE].as_deref();
+    let replication = logged_in.replies[REPLICATION_PROBE].as_deref();
+
+    HandshakeFacts {
+        is_store_missing: meta_fields == Ok("0"),
+        online_replicas: replication.map_or(0, count_online_replicas),
+    }
+}
+
+/// Counts the replicas in a reply to `INFO replication` that have finished their first copy.
+pub(super) fn count_online_replicas(replication: &str) -> usize {
+    replication.matches("state=online").count()
+}
+
+pub(super) fn info_command(section: &str) -> Cmd {
     let mut info = redis::cmd("INFO");
     info.arg(section);
     info

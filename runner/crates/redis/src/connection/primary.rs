@@ -381,11 +381,12 @@ impl PrimaryFinder {
             PrimaryDiscoveryMode::Cluster => ServerMode::Cluster,
         };
 
-        let (connection, traffic) =
+        let ((connection, traffic), handshake) =
             connect_to_primary(&endpoint, keys, host_and_port, connect_traffic, mode).await?;
         Ok(OpenedConnection {
             connection,
             traffic,
+            handshake,
             endpoint: Arc::new(endpoint),
             primary_address: Some(host_and_port.to_owned()),
         })

@@ -3,6 +3,8 @@
 //!
 //! WAIT blocks all later calls on its connection, so enqueues, of which many can wait at once, have
 //! a connection of their own.
+//!
+//! Without the `wait_replicas` setting, they wait for one replica while the primary has a spare one.
 
 use std::time::Duration;
 
@@ -25,6 +27,9 @@ const WAIT_REPLY_MARGIN: Duration = Duration::from_millis(500);
 /// The items before the jobs in the reply of lua/work/claim.lua.
 const CLAIM_HEADER_ITEMS: usize = 4;
 
+/// With fewer replicas, waiting by default would stop enqueues as soon as one server fails.
+const REPLICAS_FOR_DEFAULT_WAIT: usize = 2;
+
 /// The size of an enqueue, which decides its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SingleOrBulkEnqueue {
@@ -41,15 +46,16 @@ impl SingleOrBulkEnqueue {
 
 /// The number of replicas that must have an enqueue, and the connection.
 pub(crate) struct ReplicaWaiter {
-    required: u32,
+    /// The `wait_replicas` setting, if it is set.
+    configured: Option<u32>,
     connection: SharedConnection,
 }
 
 impl ReplicaWaiter {
-    /// `None` if enqueues wait for no replicas.
-    pub(crate) fn new(required: u32, connection: &SharedConnection) -> Option<Self> {
-        (required > 0).then(|| Self {
-            required,
+    /// `None` if enqueues never wait for replicas.
+    pub(crate) fn new(configured: Option<u32>, connection: &SharedConnection) -> Option<Self> {
+        (configured != Some(0)).then(|| Self {
+            configured,
             connection: connection.second_connection(),
         })
     }
@@ -59,13 +65,30 @@ impl ReplicaWaiter {
         self.connection.alive_until(max_silence)
     }
 
-    /// The number of replicas.
-    pub(crate) fn required(&self) -> u32 {
-        self.required
+    /// The number of replicas, if the settings name one.
+    pub(crate) fn configured(&self) -> Option<u32> {
+        self.configured
+    }
+
+    /// Whether the error of WAIT can be ignored, because the server or the user's permissions rule
+    /// out waiting, and the settings don't ask for it.
+    fn excuses(&self, error: &StoreError) -> bool {
+        self.configured.is_none() && matches!(error, StoreError::Refused { .. })
     }
 }
 
 impl RedisStore {
+    /// The waiter, if writes must reach a replica now.
+    async fn active_replica_waiter(&self) -> Result<Option<&ReplicaWaiter>, StoreError> {
+        let Some(waiter) = self.replicas.as_deref() else {
+            return Ok(None);
+        };
+
+        let is_active = waiter.configured.is_some()
+            || self.connection.online_replicas().await? >= REPLICAS_FOR_DEFAULT_WAIT;
+        Ok(is_active.then_some(waiter))
+    }
+
     /// Runs a script that enqueues, and waits for replicas if that is configured. `reply_key`
     /// stores the reply for a retry. The low-latency connection may change that key.
     pub(crate) async fn run_enqueue(
@@ -111,7 +134,7 @@ impl RedisStore {
         size: SingleOrBulkEnqueue,
     ) -> Result<Value, StoreError> {
         let IdempotentScriptCall { script, args, .. } = call;
-        let Some(replicas) = self.replicas.as_deref() else {
+        let Some(replicas) = self.active_replica_waiter().await? else {
             if size == SingleOrBulkEnqueue::OneJob {
                 return self.connection.run_small_script(call, reply_key).await;
             }
@@ -155,6 +178,7 @@ impl RedisStore {
         keys: &[&str],
         args: &[&[u8]],
     ) -> Result<Value, StoreError> {
+        let waiter = self.active_replica_waiter().await?;
         let connection = &self.connection;
         let deadline = connection.deadline();
         let lost_reply = LostReplyStatus::NoReplyLost;
@@ -171,10 +195,10 @@ impl RedisStore {
 
         let has_jobs =
             matches!(&script_reply.value, Value::Array(items) if items.len() > CLAIM_HEADER_ITEMS);
-        if self.replicas.is_none()
-            || !has_jobs
-            || connection.is_unreplicated_primary(&script_reply).await
-        {
+        let Some(waiter) = waiter.filter(|_| has_jobs) else {
+            return Ok(script_reply.value);
+        };
+        if connection.is_unreplicated_primary(&script_reply).await {
             return Ok(script_reply.value);
         }
 
@@ -190,6 +214,7 @@ impl RedisStore {
                 "{}: look at the replicas (INFO replication)",
                 connection.label()
             ),
+            Err(error) if waiter.excuses(&error) => return Ok(script_reply.value),
             // The user of a runner that enqueues nothing may lack the permission, which the doctor
             // reports.
             Err(error) if !error.is_caused_by(StoreErrorCause::Permission) => {
@@ -255,7 +280,7 @@ impl ReplicaWaiter {
         script_reply: &ReplyWithConnection,
         reply_key: &str,
     ) -> Result<(), StoreError> {
-        let required = self.required;
+        let required = self.configured.unwrap_or(1);
         let mut pipe = redis::pipe();
 
         // WAIT covers only the writes of its own connection. A retried script may write nothing,
@@ -278,8 +303,9 @@ impl ReplicaWaiter {
                     "only {confirmed} of {required} replicas have it after {WAIT_TIMEOUT_MS} ms"
                 )
             }
+            Err(error) if self.excuses(&error) => return Ok(()),
             Err(error @ StoreError::Refused { .. }) => {
-                return Err(self.wait_refused_error(error.text()));
+                return Err(self.wait_refused_error(required, error.text()));
             }
             Err(error) => format!(
                 "whether {required} replicas have it is not known: {}",
@@ -295,12 +321,11 @@ impl ReplicaWaiter {
 
     /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission,
     /// or turn off waiting for replicas.
-    fn wait_refused_error(&self, reason: &str) -> StoreError {
+    fn wait_refused_error(&self, required: u32, reason: &str) -> StoreError {
         let message = format!(
-            "{} has taken it, but cannot be asked whether {} replicas have it: {reason}; waiting for replicas needs \
+            "{} has taken it, but cannot be asked whether {required} replicas have it: {reason}; waiting for replicas needs \
              the commands EXPIRE and WAIT: set wait_replicas to 0 if the server withholds them",
-            self.connection.label(),
-            self.required
+            self.connection.label()
         );
         StoreError::caused_by(StoreErrorCause::AfterWrite, message)
     }

@@ -55,8 +55,7 @@ pub(crate) async fn open(
 
     match server.info.addr() {
         ConnectionAddr::Tcp(host, port) => {
-            let stream = open_tcp(host, *port, settings).await?;
-            Ok(Box::new(MonitoredStream::new(stream, traffic)))
+            Ok(Box::new(open_tcp(host, *port, settings, traffic).await?))
         }
         ConnectionAddr::TcpTls { host, port, .. } => {
             let mut opened = open_tls(host, *port, host, settings, traffic).await;
@@ -97,7 +96,7 @@ async fn open_tls(
         .map_err(|error| ConnectError::Unverifiable(error.to_string()))?;
     let connector = TlsConnector::from(config);
 
-    let tcp_stream = MonitoredStream::new(open_tcp(host, port, settings).await?, traffic);
+    let tcp_stream = open_tcp(host, port, settings, traffic).await?;
     let tls_stream = connector
         .connect(name, tcp_stream)
         .await
@@ -122,7 +121,8 @@ async fn open_tcp(
     host: &str,
     port: u16,
     settings: &TcpSettings,
-) -> Result<TcpStream, ConnectError> {
+    traffic: &Arc<TrafficMonitor>,
+) -> Result<MonitoredStream<TcpStream>, ConnectError> {
     let addresses: Vec<_> = lookup_host((host, port))
         .await
         .map_err(ConnectError::UnknownHost)?
@@ -139,7 +139,14 @@ async fn open_tcp(
     let (stream, _) = select_ok(attempts).await.map_err(ConnectError::Refused)?;
 
     apply_tcp_settings(&stream, settings).map_err(ConnectError::Refused)?;
-    Ok(stream)
+    traffic.record_remote(is_remote(&stream).map_err(ConnectError::Refused)?);
+    Ok(MonitoredStream::new(stream, traffic))
+}
+
+/// A connection to one of this machine's own addresses comes from that address.
+fn is_remote(stream: &TcpStream) -> io::Result<bool> {
+    let peer = stream.peer_addr()?.ip();
+    Ok(!peer.to_canonical().is_loopback() && peer != stream.local_addr()?.ip())
 }
 
 fn apply_tcp_settings(stream: &TcpStream, settings: &TcpSettings) -> io::Result<()> {

@@ -37,6 +37,8 @@ struct TrafficCounters {
     last_received_at: Monotonic,
     /// Whether there is a connection.
     connected: bool,
+    /// Whether it leads to another machine.
+    is_remote: bool,
     /// Total bytes sent, and the part of them up to the end of the last answered call.
     sent_bytes: u64,
     answered_bytes: u64,
@@ -48,6 +50,7 @@ impl Default for TrafficMonitor {
             state: Mutex::new(TrafficCounters {
                 last_received_at: monotonic(),
                 connected: false,
+                is_remote: false,
                 sent_bytes: 0,
                 answered_bytes: 0,
             }),
@@ -92,6 +95,15 @@ impl TrafficMonitor {
     /// Whether a server has accepted a connection.
     pub(crate) fn is_connected(&self) -> bool {
         self.state.lock().connected
+    }
+
+    /// Whether the connection leads to another machine.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.state.lock().is_remote
+    }
+
+    pub(super) fn record_remote(&self, is_remote: bool) {
+        self.state.lock().is_remote = is_remote;
     }
 
     fn record_connected(&self) {

@@ -7,7 +7,7 @@ use hourhand_core::clock::{monotonic, wall_us};
 use hourhand_store::maintain::examination::{
     CALLS_TIMED, ClockSkew, LatencySummary, StoreLatencyAndClockSkew, time_claims,
 };
-use hourhand_store::{DoctorFinding, ExamineStore, StoreDiagnostics, StoreError, StoreErrorCause};
+use hourhand_store::{DoctorFinding, ExamineStore, StoreDiagnostics, StoreError};
 use redis::{Cmd, Value};
 
 use self::server::{RedisServerInfo, RestrictedCommandReply};
@@ -16,8 +16,9 @@ use crate::connection::ResendPolicy;
 use crate::format::reply::{ArrayReplyReader, into_text};
 
 mod findings;
+pub(crate) mod losses;
 mod permissions;
-mod server;
+pub(crate) mod server;
 
 /// The target for a round trip, in milliseconds.
 const ROUND_TRIP_MS_MAX: f64 = 10.0;
@@ -94,6 +95,7 @@ impl RedisStore {
             self.connection.label(),
             self.required_replicas(),
             self.connection.has_sentinels(),
+            self.accepts_lossy_server,
         )
     }
 
@@ -109,18 +111,25 @@ impl RedisStore {
     async fn read_server_info(&self) -> Result<RedisServerInfo, StoreError> {
         // Connect first, so that any later rejection is due to the user's permissions or to an
         // unsupported command.
-        self.connection
+        let connected = self
+            .connection
             .ensure_connected(self.connection.deadline())
             .await?;
 
-        let info_reply = self.try_command(redis::cmd("INFO").arg("default")).await?;
+        let info_reply = self.try_command(&RedisServerInfo::info_command()).await?;
         let info = info_reply.try_map(into_text)?;
 
         let mut get = redis::cmd("CONFIG");
         get.arg("GET").arg(&SETTINGS);
         let settings = self.try_command(&get).await?.try_map(parse_pairs)?;
 
-        Ok(RedisServerInfo::from_replies(info, settings))
+        let mut server = RedisServerInfo::from_replies(info, settings);
+        server.is_remote = connected.is_remote();
+        if losses::replays_as_default_user(&server) {
+            let dry_run = RedisServerInfo::default_user_command(&self.keys);
+            server.record_default_user(&self.try_command(&dry_run).await?);
+        }
+        Ok(server)
     }
 
     /// Whether the server has finished its background work: `fsync` and rewrites of the append-only
@@ -154,24 +163,18 @@ impl RedisStore {
         Ok(used.map(|(user, sys)| (user + sys) * 1_000.0))
     }
 
-    /// How many replicas an enqueue waits for.
+    /// How many replicas the settings require. The default adapts to the server, so it needs no check.
     fn required_replicas(&self) -> u32 {
         self.replicas
             .as_ref()
-            .map_or(0, |replicas| replicas.required())
+            .and_then(|replicas| replicas.configured())
+            .unwrap_or(0)
     }
 
     /// Sends a command that the user may lack permission for, or that the server may not support.
     async fn try_command(&self, cmd: &Cmd) -> Result<RestrictedCommandReply<Value>, StoreError> {
-        match self.connection.run_command(cmd, ResendPolicy::Once).await {
-            Ok(Value::Nil) => Ok(RestrictedCommandReply::Unsupported),
-            Ok(reply) => Ok(RestrictedCommandReply::Available(reply)),
-            Err(error) if error.is_caused_by(StoreErrorCause::Permission) => {
-                Ok(RestrictedCommandReply::Denied)
-            }
-            Err(StoreError::Refused { .. }) => Ok(RestrictedCommandReply::Unsupported),
-            Err(error) => Err(error),
-        }
+        let result = self.connection.run_command(cmd, ResendPolicy::Once).await;
+        RestrictedCommandReply::from_result(result)
     }
 
     async fn key_count(&self) -> Result<Option<u64>, StoreError> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hourhand_core::outbox::OutboxRowResult;
 
+use super::owner::OwnerRow;
 use super::statements::{after_seq, in_state, select_seqs};
 use super::{OutboxRow, OutboxRowState, OutboxTableConnection, into_bytes, to_integers};
 use crate::{DatabaseOutage, DatabaseSettings, DatabaseUrl, SqlDriverError, SqlValue};
@@ -21,7 +22,9 @@ pub(super) const ERROR_BYTES_MAX: usize = 1_000;
 
 /// The outbox table while this runner holds its lock. Changes take effect at [`Self::commit`].
 pub struct LockedOutboxTable {
-    session: OutboxTableConnection,
+    pub(super) session: OutboxTableConnection,
+    /// The row that notes the owner, if it was read and hasn't changed since.
+    pub(super) owner_row: Option<OwnerRow>,
     _lock_file: Option<File>,
     idle_timeout: Duration,
     /// When the lock was taken, in milliseconds since 1970 on the database's clock.
@@ -55,6 +58,7 @@ impl LockedOutboxTable {
         };
         Ok(Some(Self {
             session,
+            owner_row: None,
             _lock_file: file,
             idle_timeout: settings.idle_timeout,
             began_ms: now_ms.unsigned_abs(),
@@ -96,7 +100,7 @@ impl LockedOutboxTable {
         waiting_seq: i64,
     ) -> Result<Vec<OutboxRow>, SqlDriverError> {
         let condition = format!(
-            "case state when 0 then seq > {waiting_seq} else state <> 2 and action <> 'enqueue' end"
+            "case state when 0 then seq > {waiting_seq} else state in (1, 3) and action <> 'enqueue' end"
         );
         self.session
             .select_rows(&after_seq(seq, &condition), PAGE_SIZE)
@@ -169,21 +173,7 @@ impl LockedOutboxTable {
 
     /// Marks a row as refused.
     pub async fn mark_refused(&mut self, row: i64, reason: &str) -> Result<(), SqlDriverError> {
-        // Every encoding of a database has ASCII, and PostgreSQL takes no zero byte.
-        let escape_to_ascii = |c: char| {
-            if matches!(c, ' '..='~') {
-                c.to_string()
-            } else {
-                c.escape_unicode().to_string()
-            }
-        };
-        let mut text: String = reason
-            .chars()
-            .take(ERROR_BYTES_MAX)
-            .map(escape_to_ascii)
-            .collect();
-        text.truncate(ERROR_BYTES_MAX);
-
+        let text = escape_to_ascii(reason, ERROR_BYTES_MAX);
         let set = format!(
             "state = 2, sent_at = null, error = {}",
             self.session.sql.placeholder()
@@ -229,6 +219,7 @@ impl LockedOutboxTable {
     }
 
     /// Deletes a page of the rows that were sent more than `keep` ago. Returns whether there may be more.
+    /// [Read the owner](Self::read_owner) first, so that its note stays.
     pub async fn delete_old(&mut self, keep: Duration) -> Result<bool, SqlDriverError> {
         let first_unsent = self.first_unsent_seq().await?;
         let cutoff_ms = self.began_ms.saturating_sub(keep.as_millis() as u64);
@@ -252,6 +243,10 @@ impl LockedOutboxTable {
 
         let no_longer_held = select_seqs(&format!("state = 3 and seq < {first_unsent}"), PAGE_SIZE);
         to_delete.extend(self.session.read_integers(&no_longer_held).await?);
+
+        let owner_only = select_seqs(&in_state(OutboxRowState::OwnerOnly, None), 1);
+        to_delete.extend(self.session.read_integers(&owner_only).await?);
+        self.spare_last_row(&mut to_delete).await?;
 
         let set_held = format!("state = {}, sent_at = null", OutboxRowState::Held as u8);
         self.update_rows(&set_held, &to_hold, &[]).await?;
@@ -283,7 +278,7 @@ impl LockedOutboxTable {
         self.session.roll_back().await;
     }
 
-    async fn update_rows(
+    pub(super) async fn update_rows(
         &mut self,
         set: &str,
         rows: &[i64],
@@ -303,6 +298,8 @@ impl LockedOutboxTable {
             return Ok(());
         }
 
+        self.owner_row.take_if(|row| rows.contains(&row.seq));
+
         // Rows that stay unchanged would be read again forever.
         match self.session.write(statement, parameters).await?.changed {
             0 => Err(SqlDriverError::Invalid(
@@ -312,6 +309,21 @@ impl LockedOutboxTable {
             _ => Ok(()),
         }
     }
+}
+
+/// Every encoding of a database has ASCII, and PostgreSQL takes no zero byte.
+pub(super) fn escape_to_ascii(text: &str, bytes_max: usize) -> String {
+    let mut escaped = String::new();
+    for c in text.chars().take(bytes_max) {
+        if matches!(c, ' '..='~') {
+            escaped.push(c);
+        } else {
+            escaped.extend(c.escape_unicode());
+        }
+    }
+
+    escaped.truncate(bytes_max);
+    escaped
 }
 
 /// Locks a file beside a SQLite database. Closing the database's own file would release all its locks in this process.

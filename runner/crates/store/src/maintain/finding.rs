@@ -63,27 +63,29 @@ pub const CHECKS: [&str; 26] = [
 ];
 
 /// The checks of the server, or of the file and its disk.
-pub const SERVER_CHECKS: [&str; 20] = [
-    "access",        // an operation that the store denies to this user
-    "aof-rewrite",   // the append-only file is never rewritten, or all the time
-    "claim-latency", // claims take long
-    "clients",       // the server is near its connection limit
-    "clock",         // the store's clock differs from this machine's
-    "disk",          // the disk failed, or is nearly full
-    "eviction",      // the server deletes jobs when its memory is full
-    "file-mode",     // others may read or write the file
-    "file-system",   // SQLite is not safe there
-    "lateness",      // a test job started late
-    "log-size",      // the write-ahead log of the embedded store is not being truncated
-    "memory",        // hardly any memory is left
-    "not-looked-at", // a check was skipped because it would take too long
-    "persistence",   // a server crash or power failure can lose data
-    "replica",       // the server is a replica
-    "replication",   // too few replicas, or a replica lags
-    "round-trip",    // calls take long
-    "shards",        // an inconsistency between the shards of a cluster
-    "smoke",         // a test job did not run
-    "unserved",      // jobs are due, and no runner starts them
+pub const SERVER_CHECKS: [&str; 22] = [
+    "access",         // an operation that the store denies to this user
+    "aof-replay",     // the server would drop writes when it loads its append-only file
+    "aof-rewrite",    // the append-only file is never rewritten, or all the time
+    "claim-latency",  // claims take long
+    "clients",        // the server is near its connection limit
+    "clock",          // the store's clock differs from this machine's
+    "disk",           // the disk failed, or is nearly full
+    "dropped-writes", // it has done so at its start
+    "eviction",       // the server deletes jobs when its memory is full
+    "file-mode",      // others may read or write the file
+    "file-system",    // SQLite is not safe there
+    "lateness",       // a test job started late
+    "log-size",       // the write-ahead log of the embedded store is not being truncated
+    "memory",         // hardly any memory is left
+    "not-looked-at",  // a check was skipped because it would take too long
+    "persistence",    // a server crash or power failure can lose data
+    "replica",        // the server is a replica
+    "replication",    // too few replicas, or a replica lags
+    "round-trip",     // calls take long
+    "shards",         // an inconsistency between the shards of a cluster
+    "smoke",          // a test job did not run
+    "unserved",       // jobs are due, and no runner starts them
 ];
 
 /// The command that repairs most damage inside a store.

@@ -121,7 +121,13 @@ impl OutboxTableMonitor {
     /// Records why waiting rows cannot be drained. The next drained rows clear it.
     pub fn record_drain_failure(&self, source: OutboxDrainFailureSource, reason: impl ToString) {
         let message = capped(reason.to_string(), MESSAGE_BYTES_MAX);
-        self.0.lock().obstacle = Some((source, message));
+        let mut state = self.0.lock();
+        state.obstacle = Some((source, message));
+
+        // A runner doesn't poll the table of another store.
+        if source == OutboxDrainFailureSource::Owner {
+            state.is_readable = false;
+        }
     }
 
     /// Counts rows that the drainer has marked in the table.

@@ -140,6 +140,8 @@ impl BenchmarkWorkspace {
             })?;
         let mut settings = StoreSettings {
             namespace,
+            // The jobs of a benchmark are thrown away.
+            accept_lossy_redis: true,
             ..self.settings.store.clone()
         };
 
@@ -150,6 +152,7 @@ impl BenchmarkWorkspace {
         } else {
             let options = RedisOptions {
                 wait_replicas: settings.wait_replicas,
+                accept_lossy_redis: settings.accept_lossy_redis,
                 ..RedisOptions::default()
             };
             let redis = RedisStore::connect(settings.url.expose(), &settings.namespace, options)?;

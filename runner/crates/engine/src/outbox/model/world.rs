@@ -370,10 +370,10 @@ fn new_processor(batch_rows: usize) -> OutboxBatchProcessor {
         kinds: vec![KIND.to_owned()],
         queues: vec![KIND.to_owned()],
         keep: Duration::from_secs(3_600),
-        hold_ms: 0,
+        hold_ms: Some(0),
     };
     let mut processor =
-        OutboxBatchProcessor::new(name("shop"), outbox_settings, Retention::FINISHED, false);
+        OutboxBatchProcessor::new(name("shop"), outbox_settings, Retention::FINISHED);
     processor.reader = OutboxBatchReader::with_batch_size(batch_rows);
     processor
 }

@@ -2,6 +2,7 @@
 
 use hourhand_store::{DoctorFinding, FindingSeverity};
 
+use super::losses;
 use super::server::{PersistenceMode, RedisServerInfo};
 
 /// With less free memory than this percentage, new jobs will soon be rejected.
@@ -15,15 +16,18 @@ const REWRITES_MIN: u64 = 10;
 /// A replica that has been silent for more than this many seconds counts as lagging.
 const REPLICA_LAG_S_MAX: u64 = 10;
 
-/// The findings about the server at `place`. `wait_replicas` is the store's setting.
+/// The findings about the server at `place`. `wait_replicas` and `accepts_loss` are the store's
+/// settings.
 pub(super) fn check_server(
     server: &RedisServerInfo,
     place: &str,
     wait_replicas: u32,
     has_sentinels: bool,
+    accepts_loss: bool,
 ) -> Vec<DoctorFinding> {
     let mut findings = FindingCollector {
         place,
+        accepts_loss,
         list: Vec::new(),
     };
 
@@ -38,6 +42,7 @@ pub(super) fn check_server(
     check_role(server, &mut findings);
     check_replicas(server, wait_replicas.into(), has_sentinels, &mut findings);
     check_persistence(server, &mut findings);
+    check_replay(server, &mut findings);
     check_disk_failures(server, &mut findings);
     check_eviction(server, &mut findings);
     check_free_memory(server, &mut findings);
@@ -48,10 +53,20 @@ pub(super) fn check_server(
 
 struct FindingCollector<'a> {
     place: &'a str,
+    accepts_loss: bool,
     list: Vec<DoctorFinding>,
 }
 
 impl FindingCollector<'_> {
+    /// A set-up on which no new store is created. It is an error, unless the user accepts it.
+    fn loss(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
+        if self.accepts_loss {
+            self.warning(check, message, fix);
+        } else {
+            self.error(check, message, fix);
+        }
+    }
+
     fn warning(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
         self.list.push(DoctorFinding::around(
             check,
@@ -154,6 +169,11 @@ fn check_persistence(server: &RedisServerInfo, findings: &mut FindingCollector<'
 
     match server.persistence() {
         None => {}
+        Some(_) if losses::is_unprotected(server) => findings.loss(
+            "persistence",
+            "it has neither an append-only file nor a replica: a restart can lose all jobs",
+            enable_aof,
+        ),
         Some(PersistenceMode::NoAppendOnlyFile) if server.is_persisted_by_service() => {}
         Some(PersistenceMode::None) => findings.warning(
             "persistence",
@@ -188,6 +208,24 @@ fn check_persistence(server: &RedisServerInfo, findings: &mut FindingCollector<'
             }
             check_aof_rewrites(server, findings);
         }
+    }
+}
+
+fn check_replay(server: &RedisServerInfo, findings: &mut FindingCollector<'_>) {
+    if losses::has_dropped_writes(server) {
+        findings.error(
+            "dropped-writes",
+            losses::DROPPED_WRITES,
+            losses::RECOVER_DROPPED_WRITES,
+        );
+    }
+
+    if losses::cannot_replay(server) {
+        let fix = format!(
+            "before Redis restarts, put `{}` into redis.conf or its aclfile",
+            losses::DISABLED_DEFAULT_USER
+        );
+        findings.loss("aof-replay", losses::CANNOT_REPLAY, fix);
     }
 }
 
@@ -277,8 +315,8 @@ fn check_eviction(server: &RedisServerInfo, findings: &mut FindingCollector<'_>)
             ),
             fix,
         );
-    } else if server.has_memory_limit() {
-        findings.error("eviction", format!("{message}: jobs can vanish"), fix);
+    } else if losses::evicts_jobs(server) {
+        findings.loss("eviction", format!("{message}: jobs can vanish"), fix);
     } else {
         findings.warning(
             "eviction",
@@ -383,7 +421,7 @@ mod tests {
     }
 
     fn severities_and_checks(server: &RedisServerInfo) -> Vec<(&'static str, &'static str)> {
-        let findings = check_server(server, "there", 1, false);
+        let findings = check_server(server, "there", 1, false, false);
         assert!(
             findings
                 .iter()
@@ -409,7 +447,12 @@ mod tests {
     #[test]
     fn each_fault_has_its_severity_and_check() {
         type Case = (&'static str, &'static str, (&'static str, &'static str));
-        let cases: [Case; 24] = [
+        let cases: [Case; 25] = [
+            (
+                "aof_rewrites:0\r\nunexpected_error_replies:7",
+                "",
+                ("error", "dropped-writes"),
+            ),
             ("aof_enabled:0", "save", ("warning", "persistence")),
             ("aof_enabled:0", "save 60 1", ("warning", "persistence")),
             ("", "appendfsync no", ("warning", "persistence")),
@@ -484,6 +527,7 @@ mod tests {
     fn values_just_within_the_limits_have_no_findings() {
         for (info, setting) in [
             ("aof_rewrites:600", ""),
+            ("aof_rewrites:1\r\nunexpected_error_replies:7", ""),
             ("uptime_in_seconds:30\r\naof_rewrites:9", ""),
             ("used_memory:90000000", ""),
             (
@@ -533,7 +577,7 @@ mod tests {
                 RestrictedCommandReply::Available(format!("{INFO}aof_enabled:0\r\n{info}")),
                 settings,
             );
-            let found = check_server(&server, "there", 0, false);
+            let found = check_server(&server, "there", 0, false, false);
             assert!(
                 found
                     .iter()

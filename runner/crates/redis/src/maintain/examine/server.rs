@@ -3,17 +3,36 @@
 use std::collections::BTreeMap;
 
 use hourhand_store::maintain::examination::DiagnosticValues;
+use hourhand_store::{StoreError, StoreErrorCause};
+use redis::{Cmd, Value};
+
+use crate::format::keys::RedisKeyNames;
+use crate::format::reply::into_text;
 
 /// The reply to a command that the user may lack permission for, or that the server may not
 /// support.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum RestrictedCommandReply<T> {
+pub(crate) enum RestrictedCommandReply<T> {
     /// The answer.
     Available(T),
     /// The user lacks permission.
     Denied,
     /// The server does not support the command.
     Unsupported,
+}
+
+impl RestrictedCommandReply<Value> {
+    /// # Errors
+    /// The command's error, unless the server has rejected the command itself.
+    pub(crate) fn from_result(result: Result<Value, StoreError>) -> Result<Self, StoreError> {
+        match result {
+            Ok(Value::Nil) => Ok(Self::Unsupported),
+            Ok(reply) => Ok(Self::Available(reply)),
+            Err(error) if error.is_caused_by(StoreErrorCause::Permission) => Ok(Self::Denied),
+            Err(StoreError::Refused { .. }) => Ok(Self::Unsupported),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 impl<T> RestrictedCommandReply<T> {
@@ -46,9 +65,13 @@ impl<T> RestrictedCommandReply<T> {
 
 /// A server's INFO fields and CONFIG settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct RedisServerInfo {
+pub(crate) struct RedisServerInfo {
     info: RestrictedCommandReply<BTreeMap<String, String>>,
     settings: RestrictedCommandReply<BTreeMap<String, String>>,
+    /// Whether the server is on another machine.
+    pub(crate) is_remote: bool,
+    /// Whether its default user is known to lack the permission to write jobs.
+    pub(super) denies_default_user: bool,
 }
 
 /// How data survives a restart.
@@ -65,6 +88,31 @@ pub(super) enum PersistenceMode {
 }
 
 impl RedisServerInfo {
+    pub(crate) fn info_command() -> Cmd {
+        redis::cmd("INFO").arg("default").clone()
+    }
+
+    /// A server of which only the reply to [`Self::info_command`] is known.
+    pub(crate) fn from_info(reply: RestrictedCommandReply<Value>) -> Result<Self, StoreError> {
+        let info = reply.try_map(into_text)?;
+        Ok(Self::from_replies(info, RestrictedCommandReply::Denied))
+    }
+
+    /// The command that asks whether the default user may write a job. It needs admin rights.
+    pub(crate) fn default_user_command(keys: &RedisKeyNames) -> Cmd {
+        let write = ["HSET", keys.global("jobs"), "field", "value"];
+        redis::cmd("ACL")
+            .arg("DRYRUN")
+            .arg("default")
+            .arg(&write)
+            .clone()
+    }
+
+    /// Records the reply to [`Self::default_user_command`], which is `OK` or the reason against.
+    pub(crate) fn record_default_user(&mut self, reply: &RestrictedCommandReply<Value>) {
+        self.denies_default_user = reply.available().is_some_and(|reply| *reply != Value::Okay);
+    }
+
     /// `info` is the reply of INFO, `settings` that of CONFIG GET.
     pub(super) fn from_replies(
         info: RestrictedCommandReply<String>,
@@ -78,7 +126,12 @@ impl RedisServerInfo {
         });
         let settings = settings.map(BTreeMap::from_iter);
 
-        Self { info, settings }
+        Self {
+            info,
+            settings,
+            is_remote: false,
+            denies_default_user: false,
+        }
     }
 
     /// The ACL rules that this user lacks for INFO and CONFIG GET, quoted for a shell. CONFIG GET
@@ -140,9 +193,20 @@ impl RedisServerInfo {
         let has_replicas = self
             .info_number("connected_slaves")
             .is_some_and(|replicas| replicas > 0);
-        let is_memory_db = self.info("os").is_some_and(|os| os.contains("MemoryDB"));
 
-        self.is_managed_service() && (has_replicas || is_memory_db)
+        self.is_managed_service() && (has_replicas || self.is_memory_db())
+    }
+
+    pub(super) fn is_memory_db(&self) -> bool {
+        self.info("os").is_some_and(|os| os.contains("MemoryDB"))
+    }
+
+    /// The major and the minor version.
+    pub(super) fn redis_version(&self) -> Option<(u32, u32)> {
+        let mut parts = self.info("redis_version")?.split('.');
+        let major = parts.next()?.parse().ok()?;
+        let minor = parts.next()?.parse().ok()?;
+        Some((major, minor))
     }
 
     /// A field of INFO.
