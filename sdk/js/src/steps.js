@@ -177,16 +177,17 @@ function checkContents(value) {
 }
 
 /**
- * Whether it is an instance that has no public field, or whose class has private fields.
+ * Whether it is an error, an instance that has no public field, or one whose class has private fields.
  * @type {(value: unknown) => boolean}
  */
 function hasHiddenFields(value) {
   if (typeof value !== "object" || value === null || Array.isArray(value)) return false;
+  if (Object.prototype.toString.call(value) === "[object Error]") return true;
 
   let prototype = Object.getPrototypeOf(value);
   // The last one is `Object.prototype`, of any realm.
   for (; prototype && Object.getPrototypeOf(prototype); prototype = Object.getPrototypeOf(prototype)) {
-    const hasPrivateFields = /this\.#\w+\b(?!\()/.test(String(prototype.constructor));
+    const hasPrivateFields = /this\.#[\w$]+(?![\w$(])/.test(String(prototype.constructor));
     if (hasPrivateFields || Object.keys(value).length === 0) return true;
   }
   return false;

@@ -193,7 +193,7 @@ fn text_that_postgres_would_misread_is_not_stored() {
         (
             "timestamp",
             "2026-01-02T10:00:00+08:00",
-            "$1::timestamptz",
+            "PARAMETER::timestamptz",
             "2026-01-02T02:00:00Z",
         ),
     ] {
@@ -239,7 +239,7 @@ fn a_file_that_may_be_cut_short_does_not_serve() {
     assert_eq!(site.job("clean", "")["state"], "completed");
 
     site.put("clean", "delete from orders ");
-    let refusal = "line 1: expected a semicolon";
+    let refusal = "line 1 of the .sql file: expected a semicolon";
     runner.logs(refusal);
     assert!(site.said("check", "clean").contains(refusal));
     check(

@@ -8,6 +8,7 @@ pub mod inbox;
 pub mod replay;
 pub mod stored;
 
+use std::num::NonZeroU64;
 use std::ops::{Not, Range};
 
 use serde::{Deserialize, Serialize};
@@ -127,6 +128,9 @@ pub struct Step {
     /// The markers that were true for the first time in its attempt.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub markers: Vec<CodeChangeMarker>,
+    /// How many warnings the log of its attempt has, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warnings: Option<NonZeroU64>,
 }
 
 /// Calls of `changed` that have returned true.

@@ -44,11 +44,22 @@ pub(super) async fn review_deploy(
     served: &ServedHandlers,
 ) -> Result<Vec<String>, String> {
     let mut databases = BTreeMap::new();
+    let mut used = BTreeSet::new();
     let mut warnings = BTreeSet::new();
     for (handler, notes) in &prepared.new_handlers {
         let is_wanted = served.allows_kind(&handler.kind);
         if is_wanted {
             warnings.extend(notes.iter().cloned());
+        }
+
+        // Each database that a new handler uses is asked whether its jobs could start.
+        for grant in handler.grants.sql.iter().filter(|_| is_wanted) {
+            if let Some(settings) = &grant.settings {
+                used.insert(&grant.name);
+                databases
+                    .entry(&grant.name)
+                    .or_insert((settings, SqlHandlerFilesByName::new()));
+            }
         }
 
         if let (Some(script), [grant]) = (handler.module.script(), &handler.grants.sql[..])
@@ -68,8 +79,8 @@ pub(super) async fn review_deploy(
     }
 
     let checks = databases
-        .values()
-        .map(|(settings, files)| check_with_timeout(settings, files));
+        .iter()
+        .map(|(name, (settings, files))| check_with_timeout(settings, files, used.contains(name)));
     let mut errors = Vec::new();
     for findings in join_all(checks).await {
         errors.extend(findings.errors);
@@ -100,6 +111,7 @@ fn truncate_warnings(warnings: BTreeSet<String>) -> Vec<String> {
 async fn check_with_timeout(
     settings: &DatabaseSettings,
     files: &SqlHandlerFilesByName<'_>,
+    is_used: bool,
 ) -> SqlHandlerCheckFindings {
     let mut findings = SqlHandlerCheckFindings::default();
     let preparing = prepare_statements(settings, files, &mut findings);
@@ -109,10 +121,10 @@ async fn check_with_timeout(
     };
 
     if let Err(reason) = result
-        && files.values().any(|file| file.is_wanted)
+        && is_used
     {
         findings.warnings.push(format!(
-            "database {} has not checked all statements: {reason}",
+            "jobs that use database {} may have to wait, and its statements aren't all checked: {reason}",
             settings.name
         ));
     }

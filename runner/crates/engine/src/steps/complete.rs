@@ -32,7 +32,9 @@ pub(super) fn complete_run(job: &ActiveJob, run: StoredWorkflowRun, settlement: 
     }
 
     if let Some(details) = &mut settlement.run {
-        details.completion.warnings = job.log.warning_count();
+        let of_steps = run.steps.iter().filter_map(|step| step.warnings);
+        details.completion.warnings =
+            job.log.warning_count() + of_steps.map(u64::from).sum::<u64>();
         if !run.steps.is_empty() {
             details.steps_summary = Some(summarize_steps(&run.steps));
         }

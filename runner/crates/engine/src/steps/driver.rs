@@ -3,6 +3,7 @@
 //! Each parking is a commit that has read the inbox. So no event is missed: either that commit conflicts, or
 //! the event's job finds the run parked, and wakes it.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use hourhand_core::clock::{boot_time, monotonic};
@@ -307,6 +308,7 @@ impl WorkflowStepDriver {
             step.ended_ms = None;
         }
         step.attempts = self.job.attempt;
+        step.warnings = NonZeroU64::new(self.job.log.warning_count());
         step.handler.clone_from(&details.handler);
         run.steps.push(step);
 

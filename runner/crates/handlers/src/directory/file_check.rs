@@ -107,14 +107,11 @@ pub fn check_inspected_file(
         Err(problems) => report.refusal = report.refusal.or(Some(problems.to_string())),
     }
 
-    match review_script(script.as_ref(), &report.effective) {
-        Ok(warnings) => report.warnings.extend(warnings),
-        Err(reason) => {
-            // The inspection lacks the database, so its error may be that of another dialect.
-            if report.refusal.is_none() || report.inspection.refusal.is_some() {
-                report.refusal = Some(reason);
-            }
-        }
+    // The inspection lacks the database, so its error may be that of another dialect.
+    if let Err(reason) = review_script(script.as_ref(), &report.effective)
+        && (report.refusal.is_none() || report.inspection.refusal.is_some())
+    {
+        report.refusal = Some(reason);
     }
 
     if let Some(stable) = module_path::stable_path_of(path) {
@@ -162,21 +159,21 @@ pub(crate) fn parse_if_script(format: HandlerFileFormat, bytes: &[u8]) -> Option
     }
 }
 
-/// Checks a `.sql` handler against its granted database. Returns the warnings.
+/// Checks a `.sql` handler against its granted database.
 ///
 /// # Errors
 /// Why the script cannot run on that database.
 pub(crate) fn review_script(
     script: Option<&SqlScript>,
     effective: &[(Name, EffectiveHandlerSettings)],
-) -> Result<Vec<String>, String> {
+) -> Result<(), String> {
     let grant = effective
         .first()
         .and_then(|(_, effective)| effective.grants.sql.first());
 
     match (script, grant) {
         (Some(script), Some(grant)) => script.review(grant).map_err(|error| error.to_string()),
-        _ => Ok(Vec::new()),
+        _ => Ok(()),
     }
 }
 

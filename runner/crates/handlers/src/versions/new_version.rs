@@ -4,8 +4,8 @@ use hourhand_sandbox::SqlScript;
 
 use crate::manifest::Manifest;
 
-const STRIPPED: &str = "its section hourhand.handlers was stripped, so it has lost its kinds and all settings of #[handler], such \
-    as max_attempts, timeout, cron and steps. Deploy the module as Cargo builds it (strip = true in the profile is safe), or keep \
+const STRIPPED: &str = "the module's section hourhand.handlers was stripped, so it has lost its kinds and all settings in its code, such \
+    as max_attempts, timeout, cron and steps. Deploy the module as it was built (strip = true in Cargo's profile is safe), or keep \
     the sections hourhand.handlers and component-type";
 const NO_REQUIRE_OUTCOME: &str = "webhook: expected require_outcome, got none. Set it to true if your application answers with the \
     header Hourhand-Outcome, as Hourhand's receivers do: then only that header completes a job. Set it to false if the server \
@@ -26,7 +26,7 @@ pub(crate) fn check_new_version(
 
     if let Some(line) = script.and_then(SqlScript::unterminated_line) {
         return Err(format!(
-            "line {line}: expected a semicolon after the last UPDATE or DELETE, because a file that is cut short would \
+            "line {line} of the .sql file: expected a semicolon after the last UPDATE or DELETE, because a file that is cut short would \
              change all rows: add it, or copy the file again"
         ));
     }

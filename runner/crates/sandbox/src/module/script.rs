@@ -272,19 +272,20 @@ impl SqlScript {
         (last.may_be_cut_short && parsed.all(is_cut)).then_some(last.line)
     }
 
-    /// Checks it for the database of this grant, and returns its warnings. Blocking: it may read the file with the URL.
+    /// Checks it for the database of this grant, as a job would. Blocking: it may read the file with the URL.
     ///
     /// # Errors
     /// Why its jobs would fail before their first statement.
-    pub fn review(&self, grant: &DatabaseGrant) -> Result<Vec<String>, SqlScriptCheckError> {
+    pub fn review(&self, grant: &DatabaseGrant) -> Result<(), SqlScriptCheckError> {
         let dialect = configured_dialect(grant);
         let (_, statements) = self
             .statements_for(dialect, grant.access)
             .map_err(SqlScriptCheckError)?;
 
-        Ok(Vec::from_iter(
-            dialect.and_then(|dialect| miscompared_time(statements, dialect)),
-        ))
+        match dialect.and_then(|dialect| miscompared_time(statements, dialect)) {
+            Some(reason) => Err(SqlScriptCheckError(reason)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -549,11 +550,14 @@ fn is_compared_with_expression(tokens: &[SqlToken<'_>], index: usize) -> bool {
     follows_expression || precedes_expression
 }
 
-/// Whether it is an `UPDATE`, a `DELETE` or a `MERGE`, perhaps after a `WITH`.
+/// Whether it is an `UPDATE`, a `DELETE` or a `MERGE`, perhaps after a `WITH` or MariaDB's `SET STATEMENT`.
 fn changes_chosen_rows(tokens: &[SqlToken<'_>]) -> bool {
     let is_change = |token: &SqlToken<'_>| token.is_any_of("update delete merge");
     let begins_change =
         |pair: &[SqlToken<'_>]| is_change(&pair[1]) && !pair[0].is_any_of("for key do");
+    if tokens[0].is_any_of("set") {
+        return tokens.iter().any(is_change);
+    }
     is_change(&tokens[0]) || tokens[0].is_any_of("with") && tokens.windows(2).any(begins_change)
 }
 

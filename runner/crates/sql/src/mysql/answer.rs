@@ -141,7 +141,7 @@ impl MysqlConnection {
         if let Some(function) = self.session.clobbered_function.take()
             && calls_function(query.text, function)
         {
-            return Err(SqlDriverError::Invalid(format!(
+            return Err(SqlDriverError::WrongValue(format!(
                 "{}() is not known after a statement whose times or warnings the runner had to look at: use that statement's answer",
                 function.to_uppercase()
             )));

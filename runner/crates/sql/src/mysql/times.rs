@@ -67,7 +67,7 @@ fn timestamp_parameter(index: usize, value: &SqlValue) -> Option<TimestampParame
 }
 
 fn dropped_offset_error(reason: &str) -> SqlDriverError {
-    SqlDriverError::Invalid(format!(
+    SqlDriverError::WrongValue(format!(
         "the server may have dropped the offset of a time, and {reason}: pass times in the session's zone, as \"2026-01-02 03:04:05\""
     ))
 }

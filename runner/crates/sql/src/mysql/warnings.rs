@@ -22,6 +22,10 @@ fn wrong_value_message(code: &str) -> Option<String> {
         "1264" | "1265" | "1366" => {
             "the server has cut or changed a value that doesn't fit its column: pass one that fits, or widen the column"
         }
+        "1048" => {
+            "the server has replaced a null in a column that takes none: pass a value, or leave out the row"
+        }
+        "1260" => "the server has cut the result of GROUP_CONCAT: raise group_concat_max_len",
         _ => return None,
     };
     Some(format!("{message} (code {code})"))
@@ -41,14 +45,18 @@ pub(super) fn classify_coercion(error: SqlDriverError, query: DriverQuery<'_>) -
 
 impl MysqlConnection {
     /// Reads the warnings at once if a parameter may have chosen the wrong rows, so that the handler doesn't act on them.
-    /// Those of an insert can wait until the commit, which keeps `ROW_COUNT()` after `INSERT IGNORE`.
+    /// Those of an insert without a `SELECT` can wait until the commit, which keeps `ROW_COUNT()` after `INSERT IGNORE`.
     pub(super) async fn check_coercion(
         &mut self,
         statement: Statement<'_>,
     ) -> Result<(), SqlDriverError> {
         let unread = self.session.unread_warnings.as_ref();
         let has_parameters = unread.is_some_and(|unread| unread.has_parameters);
-        if has_parameters && !statement.starts_with(SqlDialect::Mysql, "insert replace") {
+        let inserts_only_values = || {
+            statement.starts_with(SqlDialect::Mysql, "insert replace")
+                && !statement.has_word(SqlDialect::Mysql, "select")
+        };
+        if has_parameters && !inserts_only_values() {
             self.read_warnings("").await?;
             self.session.clobbered_function = Some("row_count");
         }

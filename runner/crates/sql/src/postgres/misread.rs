@@ -7,6 +7,7 @@ use crate::time_text::TimestampText;
 use crate::{SqlDriverError, SqlValue};
 
 const TIMESTAMP: Oid = 1114;
+const TIMESTAMP_ARRAY: Oid = 1115;
 
 /// Text that a placeholder of one type misreads.
 #[derive(Clone, Copy)]
@@ -20,26 +21,39 @@ enum Misreading {
 }
 
 impl Misreading {
-    fn of(value: &SqlValue, is_outside_utc: bool) -> Option<Self> {
-        let SqlValue::Text(text) = value else {
-            return None;
-        };
-        let text = text.trim();
-        if text.parse::<f64>().is_ok() || ["true", "false", "null"].contains(&text) {
-            return Some(Self::JsonScalar);
+    /// How a placeholder of this type would misread the value, if it would.
+    fn of(value: &SqlValue, placeholder: Oid, is_outside_utc: bool) -> Option<Self> {
+        match (value, placeholder) {
+            (SqlValue::Text(text), TIMESTAMP) => Self::of_time(text, is_outside_utc),
+            (SqlValue::Texts(texts), TIMESTAMP_ARRAY) => {
+                let mut texts = texts.iter().flatten();
+                texts.find_map(|text| Self::of_time(text, is_outside_utc))
+            }
+            (SqlValue::Json(list), TIMESTAMP_ARRAY) => {
+                let texts = serde_json::from_str(list).ok()?;
+                Self::of(&SqlValue::Texts(texts), placeholder, is_outside_utc)
+            }
+            (SqlValue::Text(text), _) if JSONS.contains(&placeholder) => {
+                let text = text.trim();
+                let is_scalar =
+                    text.parse::<f64>().is_ok() || ["true", "false", "null"].contains(&text);
+                is_scalar.then_some(Self::JsonScalar)
+            }
+            _ => None,
         }
-
-        let time = TimestampText::parse(text).filter(TimestampText::has_zone)?;
-        if !time.is_in_utc() {
-            return Some(Self::Offset);
-        }
-        is_outside_utc.then_some(Self::UtcAsLocal)
     }
 
-    fn applies_to(self, placeholder: Oid) -> bool {
-        match self {
-            Self::JsonScalar => JSONS.contains(&placeholder),
-            Self::Offset | Self::UtcAsLocal => placeholder == TIMESTAMP,
+    fn of_time(text: &str, is_outside_utc: bool) -> Option<Self> {
+        let text = text.trim();
+        let is_in_utc = match TimestampText::parse(text) {
+            Some(time) => time.has_zone().then(|| time.is_in_utc())?,
+            None => ["UTC", "GMT", "+0000", "-0000"].contains(&trailing_zone(text)?),
+        };
+
+        if is_in_utc {
+            is_outside_utc.then_some(Self::UtcAsLocal)
+        } else {
+            Some(Self::Offset)
         }
     }
 
@@ -47,25 +61,38 @@ impl Misreading {
         match self {
             Self::JsonScalar => format!(
                 "parameter {number} is a string that JSON would take for a number, a boolean or null: write \
-                 to_jsonb(${number}::text) to keep it a string, or ${number}::text::jsonb if it is JSON"
+                 to_jsonb(PARAMETER::text) to keep it a string, or PARAMETER::text::jsonb if it is JSON"
             ),
             Self::Offset => format!(
-                "parameter {number} has an offset, which a timestamp without a zone would drop: write ${number}::timestamptz \
-                 to convert it to the session's zone"
+                "parameter {number} has an offset, which a timestamp without a zone would drop: write PARAMETER::timestamptz, \
+                 or timestamptz[] for a list, to convert it to the session's zone"
             ),
             Self::UtcAsLocal => format!(
                 "parameter {number} is in UTC, but this session's now() gives a timestamp without a zone local times. If the \
-                 column holds local times, write ${number}::timestamptz. If it holds UTC, set time_zone = \"UTC\" for the database"
+                 column holds local times, write PARAMETER::timestamptz. If it holds UTC, set time_zone = \"UTC\" for the database"
             ),
         }
     }
 }
 
+/// The zone of a time such as `2026-01-02 10:00:00 PST`, or `Fri, 02 Jan 2026 10:00:00 +0800`.
+fn trailing_zone(text: &str) -> Option<&str> {
+    let mut words = text.rsplit(' ');
+    let zone = words.next()?;
+    let follows_time = words.next()?.contains(':');
+
+    // Two letters are AM, PM or an era.
+    let is_name = zone.len() > 2 && zone.starts_with(char::is_uppercase);
+    (follows_time && (is_name || zone.starts_with(['+', '-']))).then_some(zone)
+}
+
 /// Whether [`check`] can fail, so that a commit must wait for it.
 pub(super) fn is_possible(parameters: &[SqlValue], is_outside_utc: bool) -> bool {
-    parameters
-        .iter()
-        .any(|value| Misreading::of(value, is_outside_utc).is_some())
+    parameters.iter().any(|value| {
+        [JSONS[0], TIMESTAMP, TIMESTAMP_ARRAY]
+            .iter()
+            .any(|placeholder| Misreading::of(value, *placeholder, is_outside_utc).is_some())
+    })
 }
 
 /// Checks parameters against the types that the server has resolved for their placeholders.
@@ -75,9 +102,7 @@ pub(super) fn check(
     is_outside_utc: bool,
 ) -> Result<(), SqlDriverError> {
     for (index, (value, placeholder)) in parameters.iter().zip(types).enumerate() {
-        if let Some(misreading) = Misreading::of(value, is_outside_utc)
-            && misreading.applies_to(*placeholder)
-        {
+        if let Some(misreading) = Misreading::of(value, *placeholder, is_outside_utc) {
             return Err(SqlDriverError::WrongValue(misreading.message(index + 1)));
         }
     }
@@ -106,10 +131,21 @@ mod tests {
             ("2026-01-02T10:00:00Z", TIMESTAMP, false, false),
             ("2026-01-02T10:00:00Z", TIMESTAMP, true, true),
             ("2026-01-02 10:00:00", TIMESTAMP, true, false),
+            ("2026-01-02 10:00:00 UTC", TIMESTAMP, false, false),
+            ("2026-01-02 10:00:00 UTC", TIMESTAMP, true, true),
+            ("2026-01-02 10:00:00 PST", TIMESTAMP, false, true),
+            ("Fri, 02 Jan 2026 10:00:00 +0800", TIMESTAMP, false, true),
+            ("2026-01-02 10:00 PM", TIMESTAMP, true, false),
         ] {
             let parameters = [SqlValue::Text(text.to_owned())];
             let checked = check(&parameters, &[placeholder], is_outside_utc);
             assert_eq!(checked.is_err(), is_refused, "{text} for {placeholder}");
         }
+
+        let list = [SqlValue::Texts(vec![
+            None,
+            Some("2026-01-02T10:00:00+08:00".to_owned()),
+        ])];
+        assert!(is_possible(&list, false) && check(&list, &[TIMESTAMP_ARRAY], false).is_err());
     }
 }

@@ -325,7 +325,7 @@ fn is_time_text(stored: &SqliteValue) -> bool {
 }
 
 fn format_mismatch_error(column: ColumnReference<'_>, advice: &str) -> SqlDriverError {
-    SqlDriverError::Invalid(format!(
+    SqlDriverError::WrongValue(format!(
         "the column {} has its times in another form than the parameter: {advice}",
         column.name
     ))
