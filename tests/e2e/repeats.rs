@@ -15,16 +15,18 @@ use hourhand_harness::waiting::eventually;
 use serde_json::json;
 
 use self::scene::{Scene, Stage};
+use crate::databases::shop::events;
 
 type Cause = fn(&Stage);
 
-const CAUSES: [(&str, Cause); 12] = [
+const CAUSES: [(&str, Cause); 13] = [
     ("a retry", retry),
     ("a stop", stop),
     ("a lost connection", lost_connection),
     ("a conflict in state", conflict),
     ("a request that changes after a conflict", changed_request),
     ("a deadlock", deadlock),
+    ("a serialisation failure", serialisation_failure),
     ("a slow server", slow_server),
     ("memory", memory),
     ("memory against row locks", memory_against_locks),
@@ -40,7 +42,8 @@ fn in_rust() {
 
 #[test]
 fn in_typescript() {
-    build_and_try("acts.ts", include_str!("repeats/acts.ts"));
+    let stage = build_and_try("acts.ts", include_str!("repeats/acts.ts"));
+    concurrent_requests(&stage);
 }
 
 #[test]
@@ -59,6 +62,70 @@ fn conflicts_on_redis() {
 fn a_transaction_outlives_its_idle_timeout_on_other_servers() {
     for database in [DatabaseKind::MariaDb, DatabaseKind::PgBouncer] {
         slow_server(&Stage::new(&guest("acts"), StoreKind::Sqlite, database));
+    }
+}
+
+#[test]
+fn a_transaction_outlives_its_idle_timeout_while_the_job_uses_another_database() {
+    let stage = Stage::new(&guest("acts"), StoreKind::Sqlite, DatabaseKind::Postgres);
+    let reports = stage.database_settings().replace("shop]", "reports]");
+    let scene = Scene::new(
+        &stage,
+        1,
+        "allow.sql = { shop = 'write', reports = 'read' }",
+        &format!("{SHORT_IDLE_TIMEOUT}\n{reports}"),
+    );
+    let _runner = scene.here.runner(&[]);
+
+    let jobs = scene.run(
+        [("7", "3200", 1), ("8", "200", 16)].map(|(row, ms, statements)| {
+            let mut acts = vec![json!(["update", row]), json!(["post", scene.url("/")])];
+            acts.extend(vec![json!(["wait_for_reports", ms]); statements]);
+            json!(acts)
+        }),
+    );
+    scene.assert_ends(&jobs, &[("completed", 1); 2], 2);
+    assert_eq!(stage.total(), 2);
+}
+
+#[test]
+fn jobs_that_keep_losing_conflicts_take_turns() {
+    const JOBS: usize = 12;
+    let stage = Stage::new(&guest("acts"), StoreKind::Sqlite, DatabaseKind::Sqlite);
+    let scene = Scene::new(&stage, 1, HAS_STATE, "");
+    let _runner = scene.here.runner(&[]);
+    let acts = json!([
+        ["read_count", ""],
+        ["post", scene.url(&format!("/meet/all/{JOBS}"))],
+        ["get", scene.url("/brief")],
+        ["write_count", ""]
+    ]);
+
+    let jobs = scene.run(vec![acts; JOBS]);
+    scene.assert_ends(&jobs, &[("completed", 1); JOBS], JOBS);
+
+    // Each job runs twice before it lines up. In its turn, it loses only to a job that needs no turn then.
+    let runs = scene.server.requests().len() - JOBS;
+    assert!(runs <= 3 * JOBS, "{runs}");
+}
+
+#[test]
+fn a_job_that_cannot_be_repeated_counts_as_started() {
+    let stage = Stage::new(&guest("acts"), StoreKind::Sqlite, DatabaseKind::Sqlite);
+    let grants = format!("{HAS_STATE}\nallow.sql.shop = 'autocommit'");
+    let scene = Scene::new(&stage, 1, &grants, "");
+    let _runner = scene.here.runner(&[]);
+    let acts = json!([
+        ["read_count", ""],
+        ["update", "7"],
+        ["get", scene.url("/meet/both/2")],
+        ["write_count", ""]
+    ]);
+
+    let jobs = scene.run(vec![acts; 2]);
+    scene.assert_ends(&jobs, &[("completed", 1), ("dead", 1)], 0);
+    for job in jobs {
+        assert_eq!(events(&job, "started").len(), 1, "{job:#}");
     }
 }
 
@@ -153,19 +220,20 @@ fn a_kill_during_a_stop_uses_an_attempt_only_if_the_handler_can_send() {
     }
 }
 
-fn build_and_try(name: &str, source: &str) {
+fn build_and_try(name: &str, source: &str) -> Stage {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join(name);
     fs::write(&path, source).expect("a file");
-    try_all_causes(&build(&path).unwrap_or_else(|error| panic!("{error}")));
+    try_all_causes(&build(&path).unwrap_or_else(|error| panic!("{error}")))
 }
 
-fn try_all_causes(module: &Path) {
+fn try_all_causes(module: &Path) -> Stage {
     let stage = Stage::new(module, StoreKind::Sqlite, DatabaseKind::Postgres);
     for (name, cause) in CAUSES {
         println!("{name}");
         cause(&stage);
     }
+    stage
 }
 
 const WRITES: &str = "allow.sql.shop = 'write'";
@@ -279,6 +347,36 @@ fn deadlock(stage: &Stage) {
     );
     scene.assert_ends(&jobs, &[("completed", 1); 2], 2);
     assert_eq!(stage.total(), total_before + 4);
+}
+
+fn serialisation_failure(stage: &Stage) {
+    let scene = Scene::new(stage, 1, WRITES, "");
+    let _runner = scene.here.runner(&[]);
+    let total_before = stage.total();
+    let acts = json!([
+        ["serialize", ""],
+        ["post", scene.url("/meet/both/2")],
+        ["update", "7"]
+    ]);
+
+    let jobs = scene.run(vec![acts; 2]);
+    scene.assert_ends(&jobs, &[("completed", 1); 2], 2);
+    assert_eq!(stage.total(), total_before + 2);
+}
+
+/// The first chain is answered last, so it draws the second random number, also in a repeat.
+fn concurrent_requests(stage: &Stage) {
+    let scene = Scene::new(stage, 1, HAS_STATE, "");
+    let _runner = scene.here.runner(&[]);
+    let acts = json!([
+        ["read_count", ""],
+        ["post_chains", scene.url("")],
+        ["get", scene.url("/meet/both/2")],
+        ["write_count", ""]
+    ]);
+
+    let jobs = scene.run(vec![acts; 2]);
+    scene.assert_ends(&jobs, &[("completed", 1); 2], 8);
 }
 
 fn slow_server(stage: &Stage) {

@@ -27,6 +27,9 @@ def acts(acts: list[list[str]], job: Job) -> None:
             job.state.set("count", count + 1)
         elif act == "update":
             job.sql("shop").execute("update orders set total = total + 1 where id = $1", int(argument))
+        elif act == "serialize":
+            job.sql("shop").execute("set transaction isolation level serializable")
+            job.sql("shop").query("select count(total) from orders")
         elif act == "disconnect":
             job.sql("shop").execute("select pg_terminate_backend(pg_backend_pid())")
         elif act == "grow":

@@ -21,6 +21,15 @@ handler("acts", async (acts: [string, string][], job) => {
       job.state.set("count", count + 1);
     } else if (act === "update") {
       await job.sql("shop").execute`update orders set total = total + 1 where id = ${Number(argument)}`;
+    } else if (act === "serialize") {
+      await job.sql("shop").execute`set transaction isolation level serializable`;
+      await job.sql("shop").query`select count(total) from orders`;
+    } else if (act === "post_chains") {
+      const chain = async (path: string) => {
+        await (await fetch(argument + path, { method: "POST" })).text();
+        await (await fetch(argument, { method: "POST", body: path + crypto.randomUUID() })).text();
+      };
+      await Promise.all(["/brief", "/"].map(chain));
     } else if (act === "disconnect") {
       await job.sql("shop").execute`select pg_terminate_backend(pg_backend_pid())`;
     } else if (act === "grow") {

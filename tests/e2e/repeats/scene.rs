@@ -33,6 +33,10 @@ impl Stage {
         }
     }
 
+    pub(super) fn database_settings(&self) -> String {
+        self.database.settings()
+    }
+
     /// How many updates have committed.
     pub(super) fn total(&self) -> i64 {
         self.database.number("select sum(total) from orders")

@@ -9,6 +9,7 @@ pub(crate) mod executor_pool;
 pub(crate) mod journal_keeper;
 pub(crate) mod observer;
 pub(crate) mod prefetch_timer;
+pub(crate) mod repeat_turns;
 pub(crate) mod retry_policy;
 pub(crate) mod run_job;
 pub(crate) mod sent_requests;

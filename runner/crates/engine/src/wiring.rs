@@ -107,6 +107,7 @@ impl RunnerComponents {
             retention: RetentionPolicy::new(settings),
             shortage_log: Default::default(),
             sql_retries: SqlRetryCounter::default(),
+            repeat_turns: Default::default(),
             pool: Arc::new(pool),
             timer: Mutex::new(None),
             last_recall_at: Mutex::new(None),

@@ -92,6 +92,12 @@ impl AttemptCapabilityData {
         }
     }
 
+    /// In a repeat: the method of a request that an earlier run has sent, and this one hasn't made.
+    pub(crate) fn left_out_method(&self) -> Option<String> {
+        let recorder = self.gateway.recorder().filter(|it| !it.is_replay())?;
+        recorder.http.lock().left_out_method()
+    }
+
     pub(crate) fn grants(&self) -> &Grants {
         &self.gateway.grants
     }

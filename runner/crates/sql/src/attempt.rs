@@ -45,9 +45,7 @@ pub trait JobWithReceipt: Send + Sync {
 
     /// Whether the job runs again after a conflict. It then waits for a connection however long that takes, because a
     /// return to the store would cost it an attempt.
-    fn is_repeat(&self) -> bool {
-        false
-    }
+    fn is_repeat(&self) -> bool;
 
     /// Whether this runner still holds the job's lease. Otherwise nothing is committed.
     fn is_leased(&self) -> bool;

@@ -30,6 +30,8 @@ pub(crate) struct AttemptTransaction {
     is_receipt_absent: bool,
     /// Since when the open transaction waits for its next statement. `None` if none is open, or a statement runs.
     idle_since: Option<Monotonic>,
+    /// When it last sent a sign of life.
+    kept_alive_at: Option<Monotonic>,
     /// The job's deadline as of its last statement.
     deadline: Monotonic,
     /// The clock of the job's timeout. `None` before its first statement.
@@ -54,6 +56,7 @@ impl AttemptTransaction {
             job,
             is_receipt_absent: false,
             idle_since: None,
+            kept_alive_at: None,
             deadline: monotonic(),
             clock: None,
             statement_error: None,
@@ -281,6 +284,11 @@ impl AttemptTransaction {
         self.check_idle()
     }
 
+    /// Since when the server has got nothing in the open transaction. `None` if none is open.
+    pub(crate) fn silent_since(&self) -> Option<Monotonic> {
+        self.idle_since.and(self.idle_since.max(self.kept_alive_at))
+    }
+
     /// Shows the database that the attempt lives. If that fails, the next call finds the connection lost.
     pub(crate) async fn keep_alive(&mut self) {
         if !self.is_open() {
@@ -292,6 +300,7 @@ impl AttemptTransaction {
             // The transaction still counts as open, so that its next statement and its commit fail.
             drop(with_timeout(self.slot.rollback()).await);
         }
+        self.kept_alive_at = Some(monotonic());
     }
 
     /// Fails if the handler has left a transaction of SQLite idle for too long. SQLite has one writer, so all others wait

@@ -98,8 +98,8 @@ impl AttemptListener for CanaryHooks {
         // After a commit, a further attempt on the stable version would write again.
         // After a request, only the job's own attempts remain.
         let is_last_attempt = attempt.retry.number >= attempt.retry.max_attempts;
-        let may_fall_back =
-            !(attempt.has_committed || attempt.job.sent.has_sent() && is_last_attempt);
+        let would_send_too_often = attempt.job.sent.has_sent() && is_last_attempt;
+        let may_fall_back = !attempt.has_committed && !would_send_too_often;
         if attempt.route.is_trial && may_fall_back {
             make_retryable_on_stable(attempt);
         }

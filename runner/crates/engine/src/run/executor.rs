@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use super::attempt_listener::AttemptListener;
 use super::executor_pool::{ExecutorPool, JobOfKind};
 use super::prefetch_timer::PrefetchTimer;
+use super::repeat_turns::RepeatTurns;
 use super::run_job::run_in_slot;
 use super::start_check::StartCheck;
 use crate::databases::retries::SqlRetryCounter;
@@ -50,6 +51,7 @@ pub(crate) struct JobExecutor {
     pub(crate) retention: RetentionPolicy,
     pub(crate) shortage_log: Mutex<LogThrottle>,
     pub(crate) sql_retries: SqlRetryCounter,
+    pub(crate) repeat_turns: RepeatTurns,
     pub(crate) pool: Arc<ExecutorPool<JobWithExecutor>>,
     /// Starts prefetched jobs. `None` before [`Self::start_timer`] and after [`Self::close`].
     pub(crate) timer: Mutex<Option<PrefetchTimer>>,
@@ -217,7 +219,9 @@ impl JobExecutor {
             return by_manifest;
         }
 
-        if self.sandbox.is_waiting_for_memory(kind.as_str()) {
+        if self.sandbox.is_waiting_for_memory(kind.as_str())
+            || self.repeat_turns.has_waiting_job(kind)
+        {
             return Some(0);
         }
 

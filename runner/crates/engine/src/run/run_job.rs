@@ -109,7 +109,7 @@ async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlemen
 async fn check_start(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> StartVerdict {
     // A repeat has passed the checks in its first run.
     if job.sent.is_repeat() {
-        return match Box::pin(prepare_repeat(job)).await {
+        return match Box::pin(prepare_repeat(executor, job)).await {
             Ok(()) => StartVerdict::Start,
             Err(reason) => {
                 let outcome = Outcome::Released {

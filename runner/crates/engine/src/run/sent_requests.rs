@@ -4,13 +4,13 @@
 //! stays here instead, and a *repeat* gets the responses of the run before it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_sandbox::{GuestJob, JournalRecorder, RecordingScope};
 use hourhand_store::Settlement;
 
+use super::attempt::build_attempt_details;
 use super::executor::JobExecutor;
 use super::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
 use crate::shared::active_job::ActiveJob;
@@ -18,9 +18,8 @@ use crate::shared::random_unit;
 
 /// Each conflict means that another job has won. So only a job that is slower than a steady stream of others needs this bound.
 const REPEATS_MAX: u32 = 100;
-/// The longest pause before the first repeat. It doubles with each further one, so that the jobs of one key spread out.
-const FIRST_PAUSE_MAX: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// One conflict is chance. From this repeat on, the jobs of a kind take turns.
+const FIRST_REPEAT_IN_TURN: u32 = 2;
 
 /// The recorder of a run, if a journal or a repeat may need one.
 pub(super) fn start_recording(
@@ -68,11 +67,11 @@ pub(crate) fn check_repeat(job: &ActiveJob, number: u32) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits before a repeat.
+/// Waits until a repeat may run.
 ///
 /// # Errors
 /// Those of [`check_repeat`].
-pub(super) async fn prepare_repeat(job: &ActiveJob) -> Result<(), String> {
+pub(super) async fn prepare_repeat(executor: &JobExecutor, job: &ActiveJob) -> Result<(), String> {
     let repeats = job.sent.repeat_number;
     check_repeat(job, repeats)?;
 
@@ -80,11 +79,12 @@ pub(super) async fn prepare_repeat(job: &ActiveJob) -> Result<(), String> {
         "INFO",
         "after a conflict, the job runs again with the responses that it has got",
     );
-    let longest = FIRST_PAUSE_MAX.saturating_mul(2u32.saturating_pow(repeats - 1));
-    let pause = longest.min(PAUSE_MAX).mul_f64(random_unit());
-    tokio::select! {
-        () = tokio::time::sleep(pause) => {}
-        _ = job.stop.stopped() => {}
+
+    if repeats >= FIRST_REPEAT_IN_TURN && !job.sent.has_turn() {
+        tokio::select! {
+            turn = executor.repeat_turns.take(&job.job.kind) => job.sent.keep_turn(turn),
+            _ = job.stop.stopped() => {}
+        }
     }
     Ok(())
 }
@@ -129,7 +129,17 @@ pub(crate) fn charge_attempt_if_sent(
     };
 
     let outcome = decide_outcome(failure, retry, random_unit);
-    let run = settlement.run.take();
+
+    // A job that ends between two repeats has run, although its last start has not.
+    let mut run = settlement.run.take();
+    if run.is_none()
+        && let Some(handler) = &handler
+        && let Some(&(started_at, boot_time)) = job.sent.first_start.get()
+    {
+        run = Some(build_attempt_details(
+            executor, job, handler, started_at, boot_time,
+        ));
+    }
     *settlement = Settlement {
         cpu: settlement.cpu,
         ..executor

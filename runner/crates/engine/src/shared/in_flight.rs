@@ -481,6 +481,7 @@ impl InFlightTable {
         if let Some(entry) = self.entries.remove(&token) {
             self.suspects -= usize::from(entry.job.is_suspect());
             self.decrement_counters(&entry.job, entry.stage);
+            entry.job.sent.end_turn();
         }
     }
 

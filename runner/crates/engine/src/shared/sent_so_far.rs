@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use hourhand_core::clock::{BootTime, Monotonic};
 use hourhand_sandbox::JournalRecorder;
 use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
 
 #[derive(Default)]
 pub(crate) struct SentSoFar {
@@ -18,6 +19,8 @@ pub(crate) struct SentSoFar {
     /// The recording of the last run, if a repeat may use it.
     recording: Mutex<Option<Arc<JournalRecorder>>>,
     has_lost_database_conflict: AtomicBool,
+    /// The turn among the repeats of its kind. The job keeps it until the store has its outcome.
+    turn: Mutex<Option<OwnedMutexGuard<()>>>,
 }
 
 impl SentSoFar {
@@ -30,7 +33,20 @@ impl SentSoFar {
             is_safe_to_restart: AtomicBool::new(false),
             recording: Mutex::new(self.recording()),
             has_lost_database_conflict: AtomicBool::new(false),
+            turn: Mutex::new(self.turn.lock().take()),
         }
+    }
+
+    pub(crate) fn has_turn(&self) -> bool {
+        self.turn.lock().is_some()
+    }
+
+    pub(crate) fn keep_turn(&self, turn: OwnedMutexGuard<()>) {
+        *self.turn.lock() = Some(turn);
+    }
+
+    pub(crate) fn end_turn(&self) {
+        self.turn.lock().take();
     }
 
     pub(crate) fn is_repeat(&self) -> bool {

@@ -142,7 +142,6 @@ impl SandboxAttemptReport {
 /// The engine, and all else that the attempts of a process share.
 pub(crate) struct SharedSandboxResources {
     pub(crate) engine: Engine,
-    /// Memory and open files of all jobs.
     pub(crate) memory_budget: Arc<MemoryBudget>,
     pub(crate) file_budget: Arc<OpenFileBudget>,
     pub(crate) cores: Arc<CoreScheduler>,
@@ -353,6 +352,14 @@ fn build_report(
             message,
             after_ms: None,
         };
+    }
+    // A repeat can take another branch than the run that has sent a request, just as a retry would.
+    if matches!(outcome, SandboxOutcome::Completed(_))
+        && let Some(method) = state.capabilities.left_out_method()
+    {
+        state.log.warn(&format!(
+            "a {method} was sent before a conflict, and the job has now completed without making it: check its effect"
+        ));
     }
     if let SandboxOutcome::Completed(result) = &mut outcome
         && let Some(new_step) = &end.new_step

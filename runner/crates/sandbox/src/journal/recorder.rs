@@ -66,12 +66,16 @@ impl JournalRecorder {
     }
 
     /// Starts recording a run that repeats this one after a conflict. It has the same seed and readings of the clocks, and
-    /// gets this run's responses to requests other than GET and HEAD. All else is live.
+    /// gets this run's responses to requests other than GET and HEAD, in the same order. All else is live.
     pub fn repeat(&self, scope: RecordingScope, module: &str, job: &GuestJob) -> Arc<Self> {
         Arc::new(Self {
             wall: Mutex::new(self.wall.lock().repeat()),
             monotonic: Mutex::new(self.monotonic.lock().repeat()),
+            deadline_ms: AtomicU64::new(self.deadline_ms.load(Relaxed)),
             http: Mutex::new(self.http.lock().repeat()),
+            waits: Mutex::new(HttpResponseOrderJournal::replay(
+                self.waits.lock().ended.clone(),
+            )),
             ..Self::with_scope(scope, module, job, self.seed)
         })
     }

@@ -2,6 +2,8 @@
 //!
 //! If all jobs grew until nothing was left, none could finish. So room for one job's whole limit is kept in *reserve*, and
 //! lent to one waiting job at a time, the *borrower*. A job is ended only if waits form a circle.
+//!
+//! A kind that has much memory also leaves a *margin* of the rest to the other kinds, so that their jobs still start.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -21,6 +23,8 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// A slow statement looks the same. So a job that has sent a request is ended only after this time, or when half of the
 /// borrower's time is used up.
 const SURELY_BLOCKED_AFTER: Duration = Duration::from_secs(30);
+/// The margin is one of so many parts of the memory outside the reserve.
+const MARGIN_PARTS: u64 = 8;
 /// How often the waiting jobs are checked, also for room that was promised to a job which has not grown.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,6 +57,7 @@ pub(crate) struct MemoryHolder {
 #[derive(Default)]
 struct BudgetState {
     in_use: u64,
+    in_use_by_kind: HashMap<String, u64>,
     /// How many running jobs have each limit.
     limits: BTreeMap<u64, usize>,
     borrower: Option<Arc<MemoryHolder>>,
@@ -147,7 +152,7 @@ impl MemoryBudget {
     /// Frees all that a job has taken.
     pub(crate) fn leave(&self, holder: &Arc<MemoryHolder>) {
         let state = &mut *self.state.lock();
-        state.in_use -= holder.taken.swap(0, Relaxed);
+        state.give_back(holder, holder.taken());
         state
             .waiters
             .retain(|waiter| !Arc::ptr_eq(&waiter.holder, holder));
@@ -164,8 +169,7 @@ impl MemoryBudget {
 
     pub(crate) fn give_back(&self, holder: &MemoryHolder, bytes: u64) {
         let state = &mut *self.state.lock();
-        holder.taken.fetch_sub(bytes, Relaxed);
-        state.in_use -= bytes;
+        state.give_back(holder, bytes);
         self.distribute(state);
     }
 
@@ -252,6 +256,14 @@ impl MemoryBudget {
         self.cap - reserve
     }
 
+    fn margin(&self, state: &BudgetState) -> u64 {
+        if self.may_wait {
+            self.shared_cap(state) / MARGIN_PARTS
+        } else {
+            0
+        }
+    }
+
     fn has_room(&self, state: &BudgetState, holder: &Arc<MemoryHolder>, bytes: u64) -> bool {
         if state.in_use + bytes > self.cap {
             return false;
@@ -269,12 +281,16 @@ impl MemoryBudget {
             .borrower
             .as_ref()
             .map_or(0, |borrower| borrower.taken());
-        state.in_use - lent + bytes <= self.shared_cap(state)
+        let margin = self.margin(state);
+        let of_kind = state.in_use_by_kind.get(&holder.kind).copied().unwrap_or(0);
+        let left_free = if of_kind + bytes > margin { margin } else { 0 };
+        state.in_use - lent + bytes + left_free <= self.shared_cap(state)
     }
 
     /// Answers each waiting job that can be answered.
     fn distribute(&self, state: &mut BudgetState) {
-        if state.in_use <= self.shared_cap(state) && !state.is_borrower_waiting() {
+        let is_loan_needless = state.in_use + self.margin(state) <= self.shared_cap(state);
+        if is_loan_needless && !state.is_borrower_waiting() {
             state.borrower = None;
         }
 
@@ -369,6 +385,20 @@ impl BudgetState {
     fn take(&mut self, holder: &MemoryHolder, bytes: u64) {
         holder.taken.fetch_add(bytes, Relaxed);
         self.in_use += bytes;
+
+        match self.in_use_by_kind.get_mut(&holder.kind) {
+            Some(of_kind) => *of_kind += bytes,
+            None => _ = self.in_use_by_kind.insert(holder.kind.clone(), bytes),
+        }
+    }
+
+    fn give_back(&mut self, holder: &MemoryHolder, bytes: u64) {
+        holder.taken.fetch_sub(bytes, Relaxed);
+        self.in_use -= bytes;
+
+        if let Some(of_kind) = self.in_use_by_kind.get_mut(&holder.kind) {
+            *of_kind -= bytes;
+        }
     }
 
     fn serve(&mut self, index: usize) {

@@ -140,6 +140,7 @@ fn read_section(
         Payload::ImportSection(imports) => {
             for import in imports.into_imports() {
                 let import = import.map_err(malformed)?;
+                info.traces.record_import(import.module);
                 if let TypeRef::Memory(memory) = import.ty {
                     record_memory(info, memory);
                 }

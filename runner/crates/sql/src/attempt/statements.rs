@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use hourhand_core::clock::monotonic;
 use hourhand_util::attempt_clock::AttemptClock;
 
-use super::keep_alive::KeepAliveTask;
+use super::keep_alive::{KeepAliveTask, while_keeping_alive};
 use super::{DatabaseAttempt, DatabaseAttemptState};
 use crate::database::Database;
 use crate::driver::{DriverQuery, ValueChecks};
@@ -345,7 +345,8 @@ impl DatabaseAttempt {
             let answer = if is_file {
                 slot.run_in_session(query, is_read_only).await
             } else {
-                slot.run_standalone(query, is_read_only).await
+                let running = slot.run_standalone(query, is_read_only);
+                while_keeping_alive(&mut state.transactions, running).await
             };
 
             let changed_nothing = match &answer {

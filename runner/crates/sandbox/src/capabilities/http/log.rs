@@ -186,6 +186,12 @@ impl HttpExchangeJournal {
         }
     }
 
+    /// In a repeat: the method of a request that an earlier run has sent, and this one hasn't made.
+    pub(crate) fn left_out_method(&self) -> Option<String> {
+        let (request, _) = self.recorded.iter().flatten().next()?;
+        Some(request.method.clone())
+    }
+
     /// All requests and responses, with their bodies.
     pub(crate) fn with_bodies(&self) -> (Vec<RecordedRequest>, Vec<RecordedResponse>) {
         let mut requests = self.requests.clone();

@@ -122,7 +122,7 @@ impl PooledHttpClient {
 
         let idle = match length {
             Some(bytes) if bytes > REUSING_BYTES_MAX => None,
-            _ if head.method.is_safe() => self.pool.take(&route),
+            _ if !has_effect(&head.method) => self.pool.take(&route),
             _ => self.pool.take_trusted(&route).await,
         };
         let answer = match idle {
@@ -200,7 +200,7 @@ impl PooledHttpClient {
                 ..
             }) => {
                 self.pool.distrust(&connection.route);
-                head.method.is_safe() || connection.has_lost_the_request().await
+                !has_effect(&head.method) || connection.has_lost_the_request().await
             }
             Err(_) => false,
         };

@@ -8,8 +8,7 @@ use serde::Serialize;
 
 use crate::grants::narrowing::GrantNarrower;
 
-/// The entries and bytes of a bucket, unless the manifest sets others.
-const ENTRIES_DEFAULT: u64 = 10_000;
+/// The bytes of a bucket, unless the manifest sets others. They also bound its entries, which default to their maximum.
 const BYTES_DEFAULT: u64 = 16 << 20;
 /// The largest values that a manifest or the operator may set.
 const ENTRIES_MAX: u64 = 10_000_000;
@@ -124,7 +123,7 @@ impl StateAllowSettings {
             entries_max: narrower.limit(
                 "allow.state.entries",
                 self.entries,
-                ENTRIES_DEFAULT,
+                ENTRIES_MAX,
                 ceiling.entries,
                 number,
             ),

@@ -43,6 +43,23 @@ fn jobs_that_outgrow_the_budget_together_borrow_in_turn_and_all_finish() {
 }
 
 #[test]
+fn a_backlog_that_grows_in_step_leaves_room_for_another_kind() {
+    let budget = MemoryBudget::new(512);
+    let hogs = [(); 30].map(|()| job(&budget, "hog", 128, 1));
+    let mut answers = hogs.each_ref().map(|hog| budget.line_up(hog, 1));
+    for _ in 0..100 {
+        for (hog, answer) in hogs.iter().zip(&mut answers) {
+            if hog.taken() < 100 && matches!(answer.try_recv(), Ok(Ok(()))) {
+                *answer = budget.line_up(hog, 1);
+            }
+        }
+    }
+
+    assert!(budget.has_waiting_job("hog"));
+    job(&budget, "small", 128, 20);
+}
+
+#[test]
 fn a_job_with_a_transaction_borrows_first() {
     let budget = MemoryBudget::new(256);
     let jobs = [(); 3].map(|()| job(&budget, "a", 128, 40));
