@@ -73,9 +73,9 @@ pub(super) enum CliCommand {
     /// List, drain or delete jobs that wait on this machine for the store
     #[command(subcommand)]
     Spool(SpoolCommand),
-    /// List, retry or delete rows of the outbox table in the application's database
+    /// List, retry or delete rows of the outbox table, or take the table over
     ///
-    /// These commands need the runners' settings file, but no runner and no store. Exit code 5 means that the database is
+    /// These commands need the runners' settings file, but no runner. Only `take` needs the store. Exit code 5 means that the database is
     /// unavailable.
     #[command(subcommand)]
     Outbox(OutboxCommand),

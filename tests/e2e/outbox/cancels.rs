@@ -115,6 +115,33 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
 }
 
 #[test]
+fn a_full_store_gets_the_cancels_behind_its_first_batch() {
+    let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
+    let _runner = shop.runner();
+    shop.send(&["paid", "reopened"].map(|id| enqueue(order(id))));
+    let TestStore::Redis(server) = &shop.store else {
+        unreachable!()
+    };
+
+    server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
+    let mut rows = vec![enqueue(json!({"kind": "order_mail"})); 1_100];
+    rows.extend([
+        cancel("reopened"),
+        enqueue(with(order("reopened"), "on_conflict", "replace")),
+        enqueue(order("new")),
+        cancel("new"),
+        cancel("paid"),
+    ]);
+    shop.insert(&rows);
+    shop.here.job_in("paid", "cancelled");
+
+    server.ask(&["CONFIG", "SET", "maxmemory", "0"]);
+    shop.drained();
+    let states = ["reopened", "new"].map(|id| shop.here.job(id)["state"].clone());
+    assert_eq!(states, ["scheduled", "cancelled"]);
+}
+
+#[test]
 fn a_cancel_that_is_sent_again_spares_newer_jobs() {
     let shop = Shop::with_outbox(StoreKind::Redis, Postgres.start());
     let runner = shop.runner();

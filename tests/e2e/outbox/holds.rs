@@ -88,7 +88,8 @@ fn jobs_wait_for_an_unreadable_table_unless_hold_is_set() {
     shop.db.sql("alter table away rename to hourhand_outbox");
     shop.here.job_in("unpaid", "completed");
     assert_eq!(shop.here.job("paid")["state"], "cancelled");
-    drop((drainer.stop(), plain.stop()));
+    drainer.stop();
+    plain.stop();
 
     shop.db.sql("alter table hourhand_outbox rename to away");
     shop.configure("outbox = { kinds = ['write'], hold = '1s' }");

@@ -131,13 +131,22 @@ fn all_rows_of_a_large_table_wait_again() {
             Shop::with_outbox(StoreKind::Redis, kind.start()),
             small_or_full(50, 1_000),
         );
+        let mut owner = shop.runner();
+        shop.send(&[enqueue(order("first"))]);
+        owner.stop();
+        shop.store.wipe();
+
         shop.db.sql(&format!(
             r#"insert into hourhand_outbox (job, state, sent_at)
             with recursive n (i) as (select 1 union all select i + 1 from n where i < {side})
             select '{{"kind": "order_mail"}}', 1, {} from n, n m"#,
             shop.ago(60)
         ));
-        let (runner, began, line) = (shop.runner(), monotonic(), format!("rows={}", side * side));
+        let (runner, began, line) = (
+            shop.runner(),
+            monotonic(),
+            format!("rows={}", side * side + 1),
+        );
         eventually_within(&line, PATIENCE * 5, || {
             runner.log().contains(&line).then_some(())
         });

@@ -6,6 +6,7 @@ use super::{SENT, WAITING, enqueue, order};
 use crate::databases::shop::{Shop, on_pairs};
 use crate::databases::waiting::shows;
 use hourhand_harness::hourhand::Runner;
+use hourhand_harness::output::check;
 use hourhand_harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
@@ -53,10 +54,12 @@ fn one_deployment_drains(kind: DatabaseKind, store: StoreKind) {
         Vec::<serde_json::Value>::new()
     );
 
-    let taken = shop
-        .here
-        .json(&["outbox", "take", "--namespace", "staging"]);
-    assert_eq!(taken["resends_rows"], true, "{taken}");
+    let take = ["outbox", "take", "--namespace", "staging"];
+    check(&shop.here.run(&take), 4, "their jobs would run again");
+    assert_eq!(
+        shop.here.json(&[&take[..], &["--resend"]].concat())["resent"],
+        2
+    );
     shop.send(&[enqueue(order("later"))]);
     shows(&["refund", "waiting", "later"], || {
         in_staging(&shop, &["job", "list", "--state", "scheduled,completed"])
@@ -114,6 +117,7 @@ fn the_last_row_keeps_the_owner(kind: DatabaseKind, store: StoreKind) {
 #[test]
 fn a_table_without_a_note_belongs_to_the_store_that_has_its_mark() {
     let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
+    assert_eq!(shop.here.json(&["outbox", "take"])["owner"], json!(null));
     let mut production = shop.runner();
     shop.send(&[enqueue(order("a"))]);
     production.stop();
@@ -131,7 +135,7 @@ fn a_table_without_a_note_belongs_to_the_store_that_has_its_mark() {
 }
 
 #[test]
-fn a_store_keeps_its_table_at_a_new_address_but_a_copy_must_take_it() {
+fn a_store_at_a_new_address_and_a_copy_take_the_table_without_a_resend() {
     let mut shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
     let mut runner = shop.runner();
     shop.send(&[enqueue(shop.writing("autocommit", "refund"))]);
@@ -140,6 +144,8 @@ fn a_store_keeps_its_table_at_a_new_address_but_a_copy_must_take_it() {
 
     shop.here.store = shop.here.store.replace("127.0.0.1", "localhost");
     runner = shop.runner();
+    runner.logs("belongs to another store");
+    assert_eq!(shop.here.json(&["outbox", "take"])["resent"], 0);
     shop.send(&[enqueue(order("a"))]);
     runner.stop();
 
@@ -151,7 +157,7 @@ fn a_store_keeps_its_table_at_a_new_address_but_a_copy_must_take_it() {
     runner = shop.runner();
     runner.logs("belongs to another store");
 
-    assert_eq!(shop.here.json(&["outbox", "take"])["resends_rows"], false);
+    assert_eq!(shop.here.json(&["outbox", "take"])["resent"], 0);
     shop.drained();
     assert_eq!(shop.here.job("b")["state"], "scheduled");
     assert_eq!(shop.writes("refund"), 1);

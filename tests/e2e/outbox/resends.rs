@@ -191,11 +191,12 @@ fn a_table_without_the_column_keeps_each_result_that_a_resend_needs() {
     let row = |(key, value)| enqueue(with(json!({"kind": "order_close", "id": key}), key, value));
     shop.send(&settings.map(row));
 
-    let words = "select coalesce(error, 'null') from hourhand_outbox order by seq";
-    assert_eq!(
-        shop.db.rows(words).concat().join(" "),
-        "null created created created created created"
-    );
+    let errors = shop
+        .db
+        .rows("select error from hourhand_outbox order by seq")
+        .concat();
+    assert!(errors[0].starts_with("[owner "), "{errors:?}");
+    assert_eq!(errors[1..], ["created"; 5]);
 }
 
 fn a_resent_row_that_moved_a_job_makes_no_second_one(store: StoreKind) {

@@ -41,12 +41,18 @@ fn no_command_creates_a_store_on_a_cache_unless_the_risk_is_accepted() {
     ] {
         check(&here.run(args), 1, "`maxmemory-policy noeviction`");
     }
+    let (code, printed) = here.code_and_output(&["doctor"]);
+    assert!(
+        code == Some(1) && printed.contains("eviction: "),
+        "{printed}"
+    );
     assert_eq!(cache.ask(&["DBSIZE"]), redis::Value::Int(0));
 
     here.settings("accept_lossy_redis = 'on'");
     here.ok(&["enqueue", "echo"]);
     here.ok(&["run", "--until-idle"]);
     assert_eq!(risks(&here), [""; 0]);
+    cache.ask(&["CONFIG", "SET", "maxmemory", "0"]);
 }
 
 #[test]
@@ -75,32 +81,33 @@ fn a_store_in_use_goes_on_after_its_cache_was_emptied() {
     redis.ask(&["FLUSHALL"]);
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", "--wait"]);
+    redis.ask(&["CONFIG", "SET", "maxmemory", "0"]);
 }
 
 #[test]
-fn a_server_that_cannot_replay_its_file_is_refused_and_its_dropped_writes_are_named() {
+fn a_server_that_cannot_replay_its_file_is_refused_and_takes_no_write_before_its_recovery() {
+    let dir = tempfile::tempdir().unwrap();
+    let acl_file = dir.path().join("users.acl");
+    let set_default_user = |rules: &str| {
+        let users = format!("user default {rules}\nuser admin on >pw ~* &* +@all\n");
+        std::fs::write(&acl_file, users).unwrap();
+    };
+    set_default_user("off");
+    let acl_path = acl_file.to_str().unwrap();
     let mut redis = RedisServer::start_with(&[
         "--appendonly",
         "yes",
         "--appendfsync",
         "always",
-        "--user",
-        "default",
-        "on",
-        "nopass",
-        "+ping",
-        "--user",
-        "admin",
-        "on",
-        ">pw",
-        "~*",
-        "&*",
-        "+@all",
+        "--cluster-enabled",
+        "no",
+        "--aclfile",
+        acl_path,
     ]);
-    let url = redis.url().replace("//", "//admin:pw@");
-    let here = Hourhand::patient(&url, &[]);
+    let here = Hourhand::patient(&format!("redis://admin:pw@127.0.0.1:{}", redis.port()), &[]);
+    let enqueue = ["enqueue", "k", "--id", "first"];
 
-    let first = here.run(&["enqueue", "k", "--id", "first"]);
+    let first = here.run(&enqueue);
     if first.status.success() {
         // Newer servers replay their file whatever the default user may do.
         redis.restart();
@@ -110,13 +117,21 @@ fn a_server_that_cannot_replay_its_file_is_refused_and_its_dropped_writes_are_na
     check(&first, 1, "`user default off ~* &* +@all`");
 
     here.settings("accept_lossy_redis = 'on'");
-    here.ok(&["enqueue", "k"]);
+    here.ok(&enqueue);
     here.settings("");
     assert_eq!(risks(&here), ["aof-replay"]);
 
     redis.restart();
-    let (_, printed) = here.code_and_output(&["doctor"]);
-    assert!(printed.contains("don't run BGREWRITEAOF"), "{printed}");
+    for args in [&["enqueue", "k"][..], &["doctor"]] {
+        check(&here.run(args), 5, "don't run BGREWRITEAOF");
+    }
+    let runner = here.runner_unready(&[]);
+    runner.logs("has dropped writes");
+
+    set_default_user("off ~* &* +@all");
+    redis.restart();
+    runner.logs("the runner serves");
+    assert_eq!(here.all_jobs(&[]).len(), 1);
 }
 
 #[test]

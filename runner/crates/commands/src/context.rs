@@ -76,6 +76,17 @@ impl CommandContext {
     /// # Errors
     /// When the settings are wrong, or the store cannot be opened.
     pub fn open_store(&self) -> Result<Arc<dyn Store>, ActionError> {
+        Ok(setup::open_store(&self.settings_of_existing_store()?)?)
+    }
+
+    /// Like [`Self::open_store`], for the doctor, which also examines a Redis on which a new store would be refused.
+    pub(crate) fn open_store_to_examine(&self) -> Result<Arc<dyn Store>, ActionError> {
+        Ok(setup::open_store_even_if_empty(
+            &self.settings_of_existing_store()?,
+        )?)
+    }
+
+    fn settings_of_existing_store(&self) -> Result<StoreSettings, ActionError> {
         let settings = StoreSettings::resolve(&self.layers)?;
         if let Some(file) = settings.missing_file() {
             let is_default = self.layers.find("store").is_none();
@@ -88,7 +99,7 @@ impl CommandContext {
             return Err(StoreError::Unreachable(message).into());
         }
 
-        Ok(setup::open_store(&settings)?)
+        Ok(settings)
     }
 
     /// Opens the store, or creates it, for a command that may write the first entry.
@@ -110,7 +121,7 @@ impl CommandContext {
         Ok(store)
     }
 
-    /// Whether the store is named, or lies where `hourhand run` can start with its defaults, and no service runs instead.
+    /// A named store always counts. The default one counts only next to `handlers`, and only if the service isn't running.
     fn would_runner_find_store(&self) -> bool {
         if self.layers.find("store").is_some() {
             return true;

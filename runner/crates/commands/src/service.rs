@@ -140,7 +140,16 @@ fn read_variables(unit: &ServiceUnit) -> Result<BTreeMap<String, String>, Action
 
     for file in &unit.env_files {
         match std::fs::read(&file.path) {
-            Ok(bytes) => variables.extend(env_file::parse(&String::from_utf8_lossy(&bytes))),
+            Ok(bytes) => {
+                let text = String::from_utf8_lossy(&bytes);
+                if let Some(line) = env_file::skipped_setting(&text) {
+                    return Err(ActionError::usage(format!(
+                        "--service: {}:{line}: expected NAME=VALUE without `export`, because systemd skips any other line",
+                        file.path.display()
+                    )));
+                }
+                variables.extend(env_file::parse(&text));
+            }
             Err(error) if error.kind() == ErrorKind::NotFound && file.is_optional => {}
             Err(error) => {
                 return Err(ActionError::usage(format!(

@@ -24,14 +24,13 @@ pub fn open_store(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError
     open(settings, redis_options(settings))
 }
 
-/// Opens a store that this machine has used before. It goes on even if its Redis is empty now, and
-/// would be refused for a new store.
+/// Like [`open_store`], but accepts an empty Redis on which a new store would be refused.
 ///
 /// # Errors
 /// As [`open_store`].
-pub fn open_store_in_use(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
+pub fn open_store_even_if_empty(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
     let options = RedisOptions {
-        is_in_use: true,
+        skips_new_store_check: true,
         ..redis_options(settings)
     };
     open(settings, options)

@@ -488,7 +488,7 @@ fn unknown_keys_wrong_types_and_invalid_toml_are_rejected() {
     let cases = [
         (
             "\nleese = '5s'\n",
-            "hourhand.toml:2: unknown key \"leese\": expected one of alert_after, ",
+            "hourhand.toml:2: unknown key \"leese\": expected one of accept_lossy_redis, ",
         ),
         (
             "[run]\nlease = '5s'\n",

@@ -116,12 +116,11 @@ impl OutboxDrainer {
     ) -> Self {
         let store_handle = &runner.store_handle;
         let name = database.name.clone();
-        let address =
-            ownership::owner_address(&*store_handle.store, &settings.store, &settings.host);
+        let host = ownership::store_host(&settings.store, &settings.host);
 
         Self {
             table: OutboxTable::new(Arc::clone(database)),
-            ownership: OutboxOwnership::new(name.clone(), address, policy),
+            ownership: OutboxOwnership::new(name.clone(), host, policy),
             processor: OutboxBatchProcessor::new(
                 name.clone(),
                 outbox_settings.clone(),
@@ -213,7 +212,8 @@ impl OutboxDrainer {
                 OutboxDrainFailureSource::Store
             }
             OutboxDrainError::Foreign(_) => {
-                if !self.ownership.holds_jobs_if_foreign() {
+                // The table may have cancels, so only in development do jobs start regardless.
+                if self.ownership.policy.is_for_dev() {
                     self.record_drained_until(StoreTimestamp::current(&self.store_handle));
                 }
                 OutboxDrainFailureSource::Owner
@@ -331,7 +331,7 @@ impl OutboxDrainer {
     ) -> Result<(), hourhand_sql::SqlDriverError> {
         locked_table.record_owner(owner).await?;
         locked_table.commit().await?;
-        self.ownership.record_turn();
+        self.ownership.record_turn(owner);
         Ok(())
     }
 
@@ -358,7 +358,7 @@ impl OutboxDrainer {
     /// Stores the table's kinds and hold time, for runners that start while no drainer is live.
     async fn publish_hold_settings(&self) -> Result<(), StoreError> {
         let outbox_settings = &self.processor.outbox_settings;
-        let max_ms = outbox_settings.hold_ms.unwrap_or(lag_gate::HOLD_MS_DEFAULT);
+        let max_ms = outbox_settings.hold_budget_ms();
         let json =
             serde_json::json!({"kinds": outbox_settings.kinds, "max_ms": max_ms}).to_string();
 

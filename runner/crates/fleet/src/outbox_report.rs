@@ -121,7 +121,7 @@ pub struct ClaimPauseForOutboxLag {
     /// The setting `outbox.hold`, or its default.
     pub max_ms: u64,
     /// Whether that setting is left out, so that jobs wait without a limit for an inaccessible table.
-    pub is_default: bool,
+    pub waits_while_unreadable: bool,
     /// Whether they do so now, because no live runner with the table gets at its rows.
     pub is_unlimited: bool,
     /// The store has the rows that were committed before this time of its clock.

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::connection::connect::{HandshakeFacts, connect_checked};
 use crate::connection::errors::store_error;
-use crate::connection::new_store::NewStoreGuard;
+use crate::connection::loss_guard::JobLossGuard;
 use crate::connection::primary::PrimaryFinder;
 use crate::connection::replica_count::ReplicaCount;
 use crate::connection::stream::ServerEndpoint;
@@ -34,8 +34,8 @@ mod database;
 pub(crate) mod errors;
 mod foreign_data;
 pub(crate) mod login;
+pub(crate) mod loss_guard;
 mod low_latency;
-pub(crate) mod new_store;
 pub(crate) mod primary;
 mod replica_count;
 pub(crate) mod replicas;
@@ -106,7 +106,7 @@ pub(super) struct SharedConnection {
     /// Whether this connection logs a change of the primary. Only one of a store's connections
     /// does.
     logs_failovers: bool,
-    new_store_guard: Arc<NewStoreGuard>,
+    loss_guard: Arc<JobLossGuard>,
     replica_count: ReplicaCount,
 }
 
@@ -134,7 +134,7 @@ impl SharedConnection {
         call_timeout: Duration,
         connect_timeout: Duration,
         logs_failovers: bool,
-        new_store_guard: Arc<NewStoreGuard>,
+        loss_guard: Arc<JobLossGuard>,
     ) -> Self {
         Self {
             target,
@@ -149,7 +149,7 @@ impl SharedConnection {
             suspect_up_to: AtomicU64::new(0),
             newest_traffic: parking_lot::Mutex::default(),
             logs_failovers,
-            new_store_guard,
+            loss_guard,
             replica_count: ReplicaCount::default(),
         }
     }
@@ -204,7 +204,7 @@ impl SharedConnection {
             self.call_timeout,
             self.connect_timeout,
             logs_failovers,
-            Arc::clone(&self.new_store_guard),
+            Arc::clone(&self.loss_guard),
         )
     }
 
@@ -254,7 +254,7 @@ impl SharedConnection {
 
             let opened = self.open().await?;
             *self.newest_traffic.lock() = Arc::clone(&opened.traffic);
-            self.replica_count.record(opened.handshake.online_replicas);
+            self.replica_count.record(&opened.handshake.info);
             state.replace_connection(&opened, self.logs_failovers.then_some(&self.label));
 
             if state.number > 1 {
@@ -377,7 +377,7 @@ impl SharedConnection {
                 }
             };
 
-            self.new_store_guard
+            self.loss_guard
                 .check(&opened, &self.keys, &self.label)
                 .await?;
             Ok(opened)

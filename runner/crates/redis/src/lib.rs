@@ -15,7 +15,7 @@ use hourhand_store::checks::random_text;
 use hourhand_store::{IdRetention, Store, StoreError};
 
 pub use self::connection::cluster_address::is_cluster;
-use self::connection::new_store::NewStoreGuard;
+use self::connection::loss_guard::JobLossGuard;
 use self::connection::primary::{PrimaryFinder, with_keepalive};
 use self::connection::replicas::ReplicaWaiter;
 use self::connection::stream::ServerEndpoint;
@@ -58,10 +58,10 @@ pub struct RedisOptions {
     pub wait_replicas: Option<u32>,
     /// Whether a store may be created on a server that is set up to lose jobs, such as a cache.
     pub accept_lossy_redis: bool,
-    /// Whether this program has used the store before. An empty server has then lost the store,
-    /// which goes on however the server is set up.
+    /// Whether an empty namespace is no new store, because this machine has used it before, or
+    /// because this program only examines it.
     #[doc(hidden)]
-    pub is_in_use: bool,
+    pub skips_new_store_check: bool,
     /// How long the jobs that this program finishes keep their ids, and the total size limit of
     /// remembered ids, in bytes.
     #[doc(hidden)]
@@ -88,7 +88,7 @@ impl Default for RedisOptions {
             names_within: Duration::from_secs(20),
             wait_replicas: None,
             accept_lossy_redis: false,
-            is_in_use: false,
+            skips_new_store_check: false,
             id_memory: IdRetention::default(),
             lease: None,
             is_second: false,
@@ -202,8 +202,7 @@ impl RedisStore {
         let keys = Arc::new(RedisKeyNames::new(namespace, mode, shard));
         let logs_failovers = !options.is_second;
         // Other shards are empty until they get jobs, so shard 0 decides.
-        let is_check_waived =
-            options.accept_lossy_redis || options.is_in_use || !keys.is_home_shard();
+        let may_be_empty = options.skips_new_store_check || !keys.is_home_shard();
         let connection = SharedConnection::new(
             target,
             label,
@@ -211,7 +210,7 @@ impl RedisStore {
             options.call_timeout,
             options.connect_timeout,
             logs_failovers,
-            Arc::new(NewStoreGuard::new(is_check_waived)),
+            Arc::new(JobLossGuard::new(options.accept_lossy_redis, may_be_empty)),
         );
 
         Ok(Self {

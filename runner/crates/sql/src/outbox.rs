@@ -30,6 +30,7 @@ use crate::{
 const JOB_PREFIX_BYTES: usize = 8 << 10;
 /// Rows are counted up to this number.
 pub const COUNT_MAX: u64 = 100_000;
+const HOLD_MS_DEFAULT: u64 = 30_000;
 
 /// The setting `outbox` of a database.
 #[derive(Debug, Clone, PartialEq)]
@@ -42,6 +43,13 @@ pub struct OutboxSettings {
     pub keep: Duration,
     /// How long jobs of these kinds wait at most while the table is not drained, in milliseconds, if that is set.
     pub hold_ms: Option<u64>,
+}
+
+impl OutboxSettings {
+    /// The budget of the wait for a table that is not drained, in milliseconds.
+    pub fn hold_budget_ms(&self) -> u64 {
+        self.hold_ms.unwrap_or(HOLD_MS_DEFAULT)
+    }
 }
 
 /// The column `state`.

@@ -96,7 +96,7 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
     let outbox_policy = if args.take_outbox {
         WhenToDrainOutboxTables::TakingOver
     } else if application_handlers.is_some() || projects.iter().all(HandlerProject::is_webhook) {
-        WhenToDrainOutboxTables::IfSameIdentity
+        WhenToDrainOutboxTables::IfOwnerAndNotEmptied
     } else {
         WhenToDrainOutboxTables::Never
     };

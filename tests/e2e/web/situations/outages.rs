@@ -20,7 +20,7 @@ pub fn outages() -> Vec<Situation> {
             [problem("failing refusing_store store", 1, Urgent("failing")).saying("its disk")]),
         // Eviction was the suspected cause of lost Sidekiq jobs: https://github.com/openaustralia/morph/issues/1056
         row(Ailing, "Redis may evict jobs", &[Redis(evict)],
-            [problem("failing store_at_risk eviction", 1, Calm("failing")).saying("noeviction")]),
+            [problem("failing store_at_risk eviction", 1, Urgent("failing")).saying("noeviction")]),
 
         // BullMQ's parent jobs waited forever for a failed child: https://github.com/taskforcesh/bullmq/issues/3362
         // Here the last job must not wait.

@@ -55,10 +55,14 @@ pub enum OutboxCommand {
     /// Make this store the owner of an outbox table
     ///
     /// Only the owner's runners read a table. Use this command after you have moved to another store or namespace, and
-    /// stop the old runners first. Sent rows that this store doesn't have become jobs again.
+    /// stop the old runners first. If the table has sent rows that this store doesn't have, the command changes nothing,
+    /// and exits with 4.
     Take {
         /// A database of the settings file; needed if several have an outbox
         database: Option<String>,
+        /// Enqueue those rows again, even if their jobs have run in the other store
+        #[arg(long)]
+        resend: bool,
     },
 }
 
@@ -133,7 +137,7 @@ pub async fn run(
     hourhand_config::all_problems(&context.layers, &context.machine).into_result(())?;
 
     let (database, words) = match command {
-        OutboxCommand::List { database, .. } | OutboxCommand::Take { database } => {
+        OutboxCommand::List { database, .. } | OutboxCommand::Take { database, .. } => {
             (database.as_deref(), &[][..])
         }
         OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => {
@@ -171,7 +175,7 @@ pub async fn run(
             )
             .await
         }
-        OutboxCommand::Take { .. } => take::run(context, &table).await,
+        OutboxCommand::Take { resend, .. } => take::run(context, &table, resend).await,
     };
     table.close().await;
     result.map(|()| ExitCode::Done)

@@ -29,6 +29,16 @@ pub(super) fn parse(text: &str) -> Vec<(String, String)> {
     variables
 }
 
+/// The number of the first line that is meant to set one of our variables, but doesn't, such as `export HOURHAND_STORE=…`.
+pub(super) fn skipped_setting(text: &str) -> Option<usize> {
+    let is_skipped = |line: &str| {
+        let name = line.split('=').next().unwrap_or_default().trim();
+        let bare_name = name.strip_prefix("export").unwrap_or(name).trim_start();
+        bare_name.starts_with("HOURHAND_") && !(line.contains('=') && is_valid_name(name))
+    };
+    text.lines().position(is_skipped).map(|index| index + 1)
+}
+
 fn is_valid_name(name: &str) -> bool {
     let starts_with_non_digit = name.starts_with(|c: char| !c.is_ascii_digit());
     starts_with_non_digit && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -87,6 +97,21 @@ fn read_unquoted(unread: &mut UnreadText<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_setting_that_systemd_would_skip_is_found() {
+        for (text, line) in [
+            ("A=1\nexport HOURHAND_STORE=redis://h", Some(2)),
+            ("HOURHAND_STORE: redis://h?a=b", Some(1)),
+            ("HOURHAND_STORE", Some(1)),
+            (
+                "# export HOURHAND_STORE=x\n HOURHAND_STORE = x\nexport A=1",
+                None,
+            ),
+        ] {
+            assert_eq!(skipped_setting(text), line, "{text}");
+        }
+    }
 
     #[test]
     fn values_are_read_as_systemd_reads_them() {

@@ -35,7 +35,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Commands of `store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Copy a namespace into another store. Stop the runners of the source first. They refuse it after the copy
+    /// Copy a namespace into another store. Stop the runners of the source first. After the copy, runners refuse the source
     ///
     /// The exit code is 1 if the command left something out, which it then lists. It is 4 if a runner works on the source,
     /// or if the stores have conflicts.
@@ -139,6 +139,12 @@ async fn copy_store(
             "the alert {} is open, and the target won't end it: resolve it by hand if you give up the source",
             escape_line(&key)
         ));
+    }
+    let mut databases = context.layers.operator().databases.values();
+    if !args.dry_run && databases.any(|database| database.outbox.is_some()) {
+        print_note(
+            "if you move to the target, hand it the outbox tables with `hourhand outbox take`",
+        );
     }
     report.print(&mut context.out);
 

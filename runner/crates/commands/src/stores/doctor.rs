@@ -107,7 +107,7 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
     let store = if may_be_new {
         context.open_or_create_store()
     } else {
-        context.open_store()
+        context.open_store_to_examine()
     };
     let examined = match store {
         Ok(store) => examine_store(&*store, args.repair)

@@ -9,14 +9,14 @@ use hourhand_core::outbox::OutboxRowResult;
 use hourhand_core::throttled::LogThrottle;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow, OutboxSettings};
-use hourhand_store::{ApplyOutboxRows, Retention};
+use hourhand_store::{ApplyOutboxRows, Retention, StoreError};
 use hourhand_telemetry::metrics::DrainedOutboxRowCounts;
 
 use super::OutboxDrainError;
 use super::batch::OutboxBatchReader;
 use super::clocks::{DatabaseTimestamp, DatabaseToStoreClockOffset, StoreTimestamp};
 use super::mark::{LastSentOutboxBatchMarker, SentOutboxBatchTimes, SuspectedDataLoss};
-use super::plan::{OutboxRowOutcome, OutboxRowOutcomes};
+use super::plan::{OutboxPlanContext, OutboxRowOutcome, OutboxRowOutcomes, plan_batch};
 use super::request::{OutboxRowTimestamps, ParsedOutboxRow};
 use super::send::OutboxRowSender;
 
@@ -83,19 +83,16 @@ impl OutboxBatchProcessor {
         let offset = mark.smoothed_offset(first_offset.min(second_offset), oldest_insert);
 
         let mut parsed = self.parse_rows(&rows, &mark, offset);
-        let sender = OutboxRowSender {
-            store,
-            database: &self.database,
-            outbox_settings: &self.outbox_settings,
-            retention: self.retention,
-        };
+        let sender = self.sender(store);
         let context = sender
             .read_plan_context(&parsed.requests, store_now(), mark.last_loss(suspicion))
             .await?;
-        let outcomes = sender
-            .send(locked_table, &parsed.requests, &context)
-            .await?;
-        parsed.outcomes.extend(outcomes);
+        let sent = sender.send(locked_table, &parsed.requests, &context).await;
+        if let Err(OutboxDrainError::Store(StoreError::Full(_))) = sent {
+            self.send_later_cancels(&sender, locked_table, &rows, &mark, offset, &context)
+                .await?;
+        }
+        parsed.outcomes.extend(sent?);
 
         // The store backdates a job by its age, so the time of a job that is made again includes the delay of the call.
         let lost_at = if context.has_lost_rows {
@@ -117,6 +114,45 @@ impl OutboxBatchProcessor {
             .mark_rows(locked_table, &rows, &parsed, sent_at)
             .await?;
         Ok(OutboxBatchSummary { counts, has_more })
+    }
+
+    fn sender<'a>(&'a self, store: &'a dyn ApplyOutboxRows) -> OutboxRowSender<'a> {
+        OutboxRowSender {
+            store,
+            database: &self.database,
+            outbox_settings: &self.outbox_settings,
+            retention: self.retention,
+        }
+    }
+
+    /// A full store refuses the `batch` until its jobs have made room. So it gets the urgent rows behind that batch now.
+    async fn send_later_cancels(
+        &self,
+        sender: &OutboxRowSender<'_>,
+        locked_table: &mut LockedOutboxTable,
+        batch: &[OutboxRow],
+        mark: &LastSentOutboxBatchMarker,
+        offset: DatabaseToStoreClockOffset,
+        batch_context: &OutboxPlanContext<'_>,
+    ) -> Result<(), OutboxDrainError> {
+        let in_batch: HashSet<i64> = batch.iter().map(|row| row.seq).collect();
+        let mut cursor = -i64::MAX;
+
+        loop {
+            let mut rows = locked_table.waiting_changes_after(cursor).await?;
+            let Some(last) = rows.last() else {
+                return Ok(());
+            };
+            cursor = last.seq;
+            rows.retain(|row| !in_batch.contains(&row.seq));
+
+            let requests = self.parse_rows(&rows, mark, offset).requests;
+            let context = sender
+                .read_plan_context(&requests, batch_context.now, batch_context.lost_at)
+                .await?;
+            let commands = plan_batch(&requests, &context).commands;
+            sender.send_urgent(locked_table, commands, &context).await?;
+        }
     }
 
     /// Sets the rows sent after `intact_until` back to waiting. `None` if there are none.

@@ -21,9 +21,15 @@ pub enum WhenToDrainOutboxTables {
     /// It leaves alone a table that belongs to another store.
     IfOwner,
     /// Like `IfOwner`, but an emptied store counts as another one.
-    IfSameIdentity,
-    /// It takes the tables over, and then goes on as with `IfSameIdentity`.
+    IfOwnerAndNotEmptied,
+    /// It takes the tables over, and then goes on as with `IfOwnerAndNotEmptied`.
     TakingOver,
+}
+
+impl WhenToDrainOutboxTables {
+    pub(super) fn is_for_dev(self) -> bool {
+        matches!(self, Self::IfOwnerAndNotEmptied | Self::TakingOver)
+    }
 }
 
 pub(crate) struct OutboxDrainerSet {

@@ -27,8 +27,6 @@ use crate::run::start_check::StartCheck;
 
 /// How far a table may be behind. A report takes two heartbeats to reach another runner, each up to a second.
 pub(super) const BEHIND_MS_MAX: u64 = 3_000;
-/// The budget without the `outbox.hold` setting.
-pub(super) const HOLD_MS_DEFAULT: u64 = 30_000;
 /// The most that the time between two heartbeats counts. In a longer gap, the runner could not have claimed jobs anyway.
 const HEARTBEAT_GAP_MS_MAX: u64 = 1_500;
 /// How long an expired hold is reported if no runner drains its table.
@@ -95,7 +93,7 @@ impl OutboxLagGateState {
                 {
                     hold.kinds.clone_from(&peer_hold.kinds);
                     hold.max_ms = peer_hold.max_ms;
-                    hold.is_default = peer_hold.is_default;
+                    hold.waits_while_unreadable = peer_hold.waits_while_unreadable;
                 }
                 *tables_with_drainer.entry(name.clone()).or_default() |= table.is_accessible();
             }
@@ -156,8 +154,8 @@ impl OutboxLagGate {
         let mut state = self.state.lock();
         let hold = state.tables.entry(database.clone()).or_default();
         hold.kinds.clone_from(&outbox_settings.kinds);
-        hold.max_ms = outbox_settings.hold_ms.unwrap_or(HOLD_MS_DEFAULT);
-        hold.is_default = outbox_settings.hold_ms.is_none();
+        hold.max_ms = outbox_settings.hold_budget_ms();
+        hold.waits_while_unreadable = outbox_settings.hold_ms.is_none();
 
         state.own_tables.insert(database.clone());
         self.has_tables.store(true, SeqCst);
@@ -247,7 +245,8 @@ impl OutboxLagGate {
 
             hold.drained_ms = hold.drained_ms.min(now_ms);
             hold.is_behind = hold.drained_ms < required_ms;
-            hold.is_unlimited = hold.is_default && tables_with_drainer.get(name) == Some(&false);
+            let is_accessible = tables_with_drainer.get(name).copied().unwrap_or(true);
+            hold.is_unlimited = hold.waits_while_unreadable && !is_accessible;
             if hold.is_unlimited {
                 // The whole budget is for catching up afterwards.
                 hold.used_ms = 0;

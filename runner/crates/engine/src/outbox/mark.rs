@@ -124,9 +124,9 @@ impl LastSentOutboxBatchMarker {
         }
     }
 
-    /// The `sent_at` of the store's last batch. `None` if the store has never got one.
-    pub(super) fn last_sent_at(&self) -> Option<DatabaseTimestamp> {
-        Some(self.entry.sent_at).filter(|sent_at| sent_at.as_ms() > 0)
+    /// The `sent_at` of the store's last batch. 0 if the store has never got one.
+    pub(super) fn last_sent_at(&self) -> DatabaseTimestamp {
+        self.entry.sent_at
     }
 
     /// The time up to which the store has all sent rows.

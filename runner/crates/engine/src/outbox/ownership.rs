@@ -14,55 +14,61 @@ use super::{OutboxDrainError, POLL_INTERVAL, WhenToDrainOutboxTables};
 pub struct ForeignOutboxTable {
     database: Name,
     /// `None` if the table has sent rows, but records no owner.
-    owner_address: Option<String>,
+    owner: Option<Box<OutboxOwner>>,
     is_for_dev: bool,
 }
 
 impl std::fmt::Display for ForeignOutboxTable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let command = if self.is_for_dev {
-            "dev --take-outbox".to_owned()
+            "`hourhand dev --take-outbox`".to_owned()
         } else {
-            format!("outbox take {}", self.database)
+            format!(
+                "`hourhand outbox take {}` with these settings",
+                self.database
+            )
         };
         write!(
             f,
-            "it belongs to another store. Give each deployment its own database, or run `hourhand {command}` if that \
-             store is out of use"
+            "it belongs to another store. Give each deployment its own database, or run {command} if that store is out \
+             of use"
         )?;
 
-        match &self.owner_address {
-            Some(address) => write!(f, ". The owner is {address}"),
+        match &self.owner {
+            Some(owner) => write!(f, ". The owner is {owner}"),
             None => Ok(()),
         }
     }
 }
 
-/// How much of what the table has sent a store has, by its mark.
+/// Which of the table's sent rows a store has, by its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SentRowsInStore {
     /// The table has no sent row that is newer than the mark, or none at all.
     All,
-    /// The store has a mark, but lacks later rows.
-    Some,
-    None,
+    OnlyOlder,
+    NoMark,
 }
 
 /// One store's claim to the table of one database.
 pub(super) struct OutboxOwnership {
     database: Name,
-    address: String,
-    policy: WhenToDrainOutboxTables,
+    host: Option<String>,
+    pub(super) policy: WhenToDrainOutboxTables,
+    /// This store, as of the last turn in which it was the owner.
+    last_owned_as: Option<OutboxOwner>,
     /// The last finding, while the table belongs to another store.
     pub(super) foreign: Option<ForeignOutboxTable>,
 }
 
 impl OutboxOwnership {
-    pub(super) fn new(database: Name, address: String, policy: WhenToDrainOutboxTables) -> Self {
+    /// `host` is the [`store_host`].
+    pub(super) fn new(database: Name, host: Option<&str>, policy: WhenToDrainOutboxTables) -> Self {
         Self {
             database,
-            address,
+            host: host.map(str::to_owned),
             policy,
+            last_owned_as: None,
             foreign: None,
         }
     }
@@ -79,113 +85,133 @@ impl OutboxOwnership {
         may_be_emptied: bool,
     ) -> Result<OutboxOwner, OutboxDrainError> {
         let recorded = locked_table.read_owner().await?;
-        let is_settled = !may_be_emptied && self.foreign.is_none();
-        if let Some(recorded) = &recorded
-            && is_settled
-            && *recorded == OutboxOwner::new(recorded.store_id.clone(), &self.address)
-        {
-            return Ok(recorded.clone());
-        }
-
-        let this = OutboxOwner::new(store.identity().await?, &self.address);
-        let sent_rows = sent_rows_in_store(store, &self.database, locked_table).await?;
-        if is_owner(&this, recorded.as_ref(), sent_rows, self.policy) {
-            self.foreign = None;
-            return Ok(this);
-        }
-
-        let foreign = ForeignOutboxTable {
-            database: self.database.clone(),
-            owner_address: recorded.map(|owner| owner.address),
-            is_for_dev: self.policy != WhenToDrainOutboxTables::IfOwner,
+        let is_as_before = recorded == self.last_owned_as && !may_be_emptied;
+        let this = match &self.last_owned_as {
+            Some(this) if is_as_before => this.clone(),
+            _ => this_store(store, self.host.as_deref()).await?,
         };
-        self.foreign = Some(foreign.clone());
-        Err(OutboxDrainError::Foreign(foreign))
+
+        if recorded.as_ref() != Some(&this) {
+            let mark_ms = read_mark_ms(store, &self.database).await?;
+            let sent_rows = sent_rows_in_store(mark_ms, locked_table).await?;
+
+            if !self.may_become_owner(&this, recorded.as_ref(), sent_rows) {
+                let foreign = ForeignOutboxTable {
+                    database: self.database.clone(),
+                    owner: recorded.map(Box::new),
+                    is_for_dev: self.policy.is_for_dev(),
+                };
+                self.foreign = Some(foreign.clone());
+                return Err(OutboxDrainError::Foreign(foreign));
+            }
+        }
+
+        self.foreign = None;
+        Ok(this)
     }
 
-    /// Call it after each committed turn. A table is taken over only once, so that it can be taken back.
-    pub(super) fn record_turn(&mut self) {
+    /// Call it after each committed turn.
+    pub(super) fn record_turn(&mut self, owner: &OutboxOwner) {
+        self.last_owned_as = Some(owner.clone());
+
+        // A table is taken over only once, so that it can be taken back.
         if self.policy == WhenToDrainOutboxTables::TakingOver {
-            self.policy = WhenToDrainOutboxTables::IfSameIdentity;
+            self.policy = WhenToDrainOutboxTables::IfOwnerAndNotEmptied;
         }
     }
 
-    /// Whether jobs wait for a table of another store, which may have their cancels. In `dev`, they don't.
-    pub(super) fn holds_jobs_if_foreign(&self) -> bool {
-        self.policy == WhenToDrainOutboxTables::IfOwner
+    /// Decides about a table whose record differs from `this`.
+    fn may_become_owner(
+        &self,
+        this: &OutboxOwner,
+        recorded: Option<&OutboxOwner>,
+        sent_rows: SentRowsInStore,
+    ) -> bool {
+        if self.policy == WhenToDrainOutboxTables::TakingOver {
+            return true;
+        }
+        let Some(recorded) = recorded else {
+            return sent_rows != SentRowsInStore::NoMark;
+        };
+
+        // A clone from a backup has the same identity, so only the address tells it apart.
+        if recorded.address != this.address {
+            return false;
+        }
+        // Each new container has another host name.
+        if recorded.host != this.host {
+            return recorded.store_id == this.store_id && sent_rows == SentRowsInStore::All;
+        }
+
+        // Only the identity differs. Either this store was emptied, or a second server with this address has taken the
+        // table. Two such stores would resend each other's rows forever.
+        let is_unchanged = self.last_owned_as.as_ref() == Some(this);
+        !is_unchanged && self.policy == WhenToDrainOutboxTables::IfOwner
     }
 }
 
-fn is_owner(
-    this: &OutboxOwner,
-    recorded: Option<&OutboxOwner>,
-    sent_rows: SentRowsInStore,
-    policy: WhenToDrainOutboxTables,
-) -> bool {
-    if policy == WhenToDrainOutboxTables::TakingOver {
-        return true;
-    }
-    let Some(recorded) = recorded else {
-        return sent_rows != SentRowsInStore::None;
-    };
+/// The host by which a table knows a store: this machine for an embedded one.
+pub fn store_host<'a>(settings: &StoreSettings, machine: &'a str) -> Option<&'a str> {
+    settings.url.file().map(|_| machine)
+}
 
-    let has_same_id = recorded.store_id == this.store_id;
-    if recorded.address == this.address {
-        // With another identity, the store was emptied.
-        has_same_id || policy == WhenToDrainOutboxTables::IfOwner
-    } else {
-        // Runners can reach one store by several addresses. A clone from a backup lacks later rows.
-        has_same_id && sent_rows == SentRowsInStore::All
-    }
+async fn this_store(
+    store: &dyn Store,
+    host: Option<&str>,
+) -> Result<OutboxOwner, OutboxDrainError> {
+    Ok(OutboxOwner::new(
+        store.identity().await?,
+        &store.address(),
+        host,
+    ))
+}
+
+/// The `sent_at` of the store's last batch. 0 if it has never got one.
+async fn read_mark_ms(store: &dyn Store, database: &Name) -> Result<u64, OutboxDrainError> {
+    let mark = LastSentOutboxBatchMarker::read(store, database).await?;
+    Ok(mark.last_sent_at().as_ms())
 }
 
 async fn sent_rows_in_store(
-    store: &dyn Store,
-    database: &Name,
+    mark_ms: u64,
     locked_table: &mut LockedOutboxTable,
 ) -> Result<SentRowsInStore, OutboxDrainError> {
-    let mark = LastSentOutboxBatchMarker::read(store, database).await?;
-    let last_sent_ms = mark.last_sent_at().map(|sent_at| sent_at.as_ms());
-
-    if !locked_table
-        .has_sent_after(last_sent_ms.unwrap_or(0))
-        .await?
-    {
+    if !locked_table.has_sent_after(mark_ms).await? {
         Ok(SentRowsInStore::All)
-    } else if last_sent_ms.is_some() {
-        Ok(SentRowsInStore::Some)
+    } else if mark_ms > 0 {
+        Ok(SentRowsInStore::OnlyOlder)
     } else {
-        Ok(SentRowsInStore::None)
+        Ok(SentRowsInStore::NoMark)
     }
 }
 
-/// The address by which a table knows a store. The same path on two machines is two stores.
-pub fn owner_address(store: &dyn Store, settings: &StoreSettings, host: &str) -> String {
-    match settings.url.file() {
-        Some(_) => format!("{} on {host}", store.address()),
-        None => store.address(),
-    }
-}
-
-/// What [`take_over`] has found.
+/// What [`take_over`] has done.
 #[derive(Debug)]
-pub struct OutboxTakeover {
-    /// The address of the owner before, if the table recorded one.
-    pub previous_owner: Option<String>,
-    /// Whether the table has sent rows that the store lacks. The runners send those again.
-    pub resends_rows: bool,
+pub enum OutboxTakeover {
+    /// Nothing, because the table has sent rows that the store lacks.
+    NeedsResend,
+    /// It has recorded the owner.
+    Done {
+        /// `None` if the table has no row that could record it.
+        owner: Option<OutboxOwner>,
+        /// The owner before, if the table recorded one.
+        previous_owner: Option<OutboxOwner>,
+        /// How many sent rows wait again.
+        resent: u64,
+    },
 }
 
-/// Makes the store at `address` the owner of a table. Waits while a runner has its turn.
+/// Makes a store the owner of a table. Waits while a runner has its turn.
 ///
 /// # Errors
 /// When the database or the store fails.
 pub async fn take_over(
     table: &OutboxTable,
     store: &dyn Store,
-    address: &str,
+    host: Option<&str>,
+    may_resend: bool,
 ) -> Result<OutboxTakeover, OutboxDrainError> {
-    let this = OutboxOwner::new(store.identity().await?, address);
+    let this = this_store(store, host).await?;
     let mut locked_table = loop {
         match table.try_begin_drain().await? {
             Some(locked_table) => break locked_table,
@@ -193,44 +219,73 @@ pub async fn take_over(
         }
     };
 
-    let previous = locked_table.read_owner().await?;
-    let sent_rows = sent_rows_in_store(store, &table.settings().name, &mut locked_table).await?;
+    let mark_ms = read_mark_ms(store, &table.settings().name).await?;
+    if !may_resend && locked_table.has_sent_after(mark_ms).await? {
+        locked_table.roll_back().await;
+        return Ok(OutboxTakeover::NeedsResend);
+    }
+
+    let previous_owner = locked_table.read_owner().await?;
+    let resent = locked_table.rewind(mark_ms).await?;
     locked_table.record_owner(&this).await?;
+    let owner = locked_table.read_owner().await?;
     locked_table.commit().await?;
 
-    Ok(OutboxTakeover {
-        previous_owner: previous.map(|owner| owner.address),
-        resends_rows: sent_rows != SentRowsInStore::All,
+    Ok(OutboxTakeover::Done {
+        owner,
+        previous_owner,
+        resent,
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use SentRowsInStore as Sent;
-    use WhenToDrainOutboxTables::{IfOwner, IfSameIdentity, TakingOver};
+    use SentRowsInStore::{All, NoMark, OnlyOlder};
+    use WhenToDrainOutboxTables::{IfOwner, IfOwnerAndNotEmptied, TakingOver};
 
     use super::*;
+
+    fn owner(store_id: &str, address: &str, host: &str) -> OutboxOwner {
+        OutboxOwner::new(store_id.to_owned(), address, Some(host))
+    }
+
+    fn ownership(policy: WhenToDrainOutboxTables) -> OutboxOwnership {
+        OutboxOwnership::new(Name::new("shop").expect("a name"), None, policy)
+    }
 
     #[test]
     #[rustfmt::skip]
     fn a_table_belongs_to_one_store() {
-        let owner = |store_id: &str, address| OutboxOwner::new(store_id.to_owned(), address);
-        let this = owner("id", "here");
+        let this = owner("id", "here", "a");
 
         for (case, recorded, sent_rows, policy, expected) in [
-            ("a new table", None, Sent::All, IfOwner, true),
-            ("no record, and this store has a mark", None, Sent::Some, IfOwner, true),
-            ("no record, and another store has the mark", None, Sent::None, IfOwner, false),
-            ("a restored store", Some(owner("id", "here")), Sent::Some, IfOwner, true),
-            ("an emptied store", Some(owner("old", "here")), Sent::None, IfOwner, true),
-            ("an emptied store of dev", Some(owner("old", "here")), Sent::None, IfSameIdentity, false),
-            ("a second address", Some(owner("id", "there")), Sent::All, IfOwner, true),
-            ("a clone from a backup", Some(owner("id", "there")), Sent::Some, IfOwner, false),
-            ("a copy, or the last owner", Some(owner("other", "there")), Sent::All, IfOwner, false),
-            ("another deployment", Some(owner("other", "there")), Sent::None, IfOwner, false),
-            ("dev --take-outbox", Some(owner("other", "there")), Sent::None, TakingOver, true),
+            ("a new table", None, All, IfOwner, true),
+            ("no record, and this store has a mark", None, OnlyOlder, IfOwner, true),
+            ("no record, and another store has the mark", None, NoMark, IfOwner, false),
+            ("an emptied store", Some(owner("old", "here", "a")), NoMark, IfOwner, true),
+            ("an emptied store of dev", Some(owner("old", "here", "a")), NoMark, IfOwnerAndNotEmptied, false),
+            ("a clone from a backup", Some(owner("id", "there", "a")), All, IfOwner, false),
+            ("a new container", Some(owner("id", "here", "b")), All, IfOwner, true),
+            ("an older file on another machine", Some(owner("id", "here", "b")), OnlyOlder, IfOwner, false),
+            ("the same path on another machine", Some(owner("other", "here", "b")), All, IfOwner, false),
+            ("another deployment", Some(owner("other", "there", "a")), NoMark, IfOwner, false),
+            ("dev --take-outbox", Some(owner("other", "there", "a")), NoMark, TakingOver, true),
         ] {
-            assert_eq!(is_owner(&this, recorded.as_ref(), sent_rows, policy), expected, "{case}");
+            let may = ownership(policy).may_become_owner(&this, recorded.as_ref(), sent_rows);
+            assert_eq!(may, expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_store_does_not_take_its_table_back_from_a_second_server_with_its_address() {
+        let this = owner("id", "here", "a");
+        let twin = owner("twin", "here", "a");
+        let mut ownership = ownership(IfOwner);
+
+        ownership.record_turn(&this);
+        assert!(!ownership.may_become_owner(&this, Some(&twin), OnlyOlder));
+
+        let emptied = owner("new", "here", "a");
+        assert!(ownership.may_become_owner(&emptied, Some(&this), NoMark));
     }
 }

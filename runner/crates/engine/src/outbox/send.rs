@@ -80,16 +80,22 @@ impl OutboxRowSender<'_> {
 
         // A full store gets only the urgent commands now. The whole batch is sent again later.
         if let Err(OutboxDrainError::Store(StoreError::Full(_))) = sent {
-            let mut urgent = commands;
-            urgent.retain(|command| is_urgent(command, context));
-            self.send_until_answered(
-                locked_table,
-                group_related_commands(urgent, &context.holders),
-                &mut outcomes,
-            )
-            .await?;
+            self.send_urgent(locked_table, commands, context).await?;
         }
         sent.map(|()| outcomes)
+    }
+
+    /// Sends the commands that a full store needs. Their rows keep waiting, and get their recorded results later.
+    pub(super) async fn send_urgent(
+        &self,
+        locked_table: &mut LockedOutboxTable,
+        mut commands: Vec<PlannedOutboxCommand<'_>>,
+        context: &OutboxPlanContext<'_>,
+    ) -> Result<(), OutboxDrainError> {
+        commands.retain(|command| is_urgent(command, context));
+        let groups = group_related_commands(commands, &context.holders);
+        self.send_until_answered(locked_table, groups, &mut OutboxRowOutcomes::new())
+            .await
     }
 
     /// Sends the commands, and those that are busy again, until each has an answer.

@@ -35,11 +35,12 @@ pub(crate) struct RunnerStartupResult {
     pub(crate) identity: String,
 }
 
-/// Opens the store without connecting. It counts as in use if a runner of this machine has used it.
+/// Opens the store without connecting. If a runner of this machine has used it, it isn't new even if its Redis is empty.
 pub(crate) fn open_store(settings: &RunnerSettings) -> Result<Arc<dyn Store>, StoreError> {
+    // The checkpoint's name comes from the opened store.
     let store = setup::open_store(&settings.store)?;
     if checkpoint_path(settings, &*store).is_some_and(|path| path.exists()) {
-        return setup::open_store_in_use(&settings.store);
+        return setup::open_store_even_if_empty(&settings.store);
     }
     Ok(store)
 }

@@ -14,7 +14,7 @@ use crate::snapshot::FleetSnapshot;
 
 pub(super) const REPAIR_ORIGIN: &str = "start or repair the application";
 
-pub(super) const DRAIN_OUTBOX: &str = "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
+pub(super) const DRAIN_OUTBOX: &str = "check that a runner with the `outbox` setting runs and owns the table, and read its log; after a bulk insert, wait";
 
 pub(super) fn problems(
     snapshot: &FleetSnapshot,

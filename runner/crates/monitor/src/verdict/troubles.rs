@@ -70,7 +70,7 @@ fn summary_and_next_step(kind: RunnerProblemKind) -> (&'static str, &'static str
         ),
         SharedOutbox => (
             "outbox rows are sent repeatedly",
-            "let only one store drain the table",
+            "let only one store drain the table, under one database name",
         ),
         Spool => (
             "jobs are stuck in a spool",

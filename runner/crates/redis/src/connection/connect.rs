@@ -13,6 +13,7 @@ use super::stream::ServerEndpoint;
 use super::traffic::TrafficMonitor;
 use crate::format::keys::{RedisKeyNames, ServerMode};
 use crate::format::layout;
+use crate::maintain::examine::server::RedisServerInfo;
 
 /// The oldest major version of Redis that runs our scripts. They need script flags and errors as
 /// tables.
@@ -25,20 +26,20 @@ const INCOMPATIBLE_SERVERS: [(&str, &str); 1] = [("dragonfly_version:", "Dragonf
 /// The number of [`probe_commands`].
 const PROBE_COUNT: usize = 7;
 /// The positions of some of them.
-const META_PROBE: usize = 4;
-const REPLICATION_PROBE: usize = 5;
+const STORE_PROBE: usize = 4;
+const INFO_PROBE: usize = 5;
 const DATABASE_PROBE: usize = 6;
 
 /// A connection, and its traffic.
 pub(crate) type MonitoredConnection = (MultiplexedConnection, Arc<TrafficMonitor>);
 
 /// What the replies to [`probe_commands`] show.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct HandshakeFacts {
     /// Whether the namespace is known to have no store yet.
     pub(crate) is_store_missing: bool,
-    /// 0 if the user may not ask.
-    pub(crate) online_replicas: usize,
+    /// The reply to INFO. It is empty if the user may not ask.
+    pub(crate) info: String,
 }
 
 /// Settings that make the client library skip its own handshake, because the connection is already
@@ -136,7 +137,7 @@ pub(crate) async fn connect_to_primary(
         database::check(database_reply, server, keys, label, connect_traffic).await?;
     }
 
-    if let Some(replication) = permitted_info(&logged_in.replies[REPLICATION_PROBE], label)?
+    if let Some(replication) = permitted_info(&logged_in.replies[INFO_PROBE], label)?
         && info_field(replication, "role:").is_some_and(|role| role != "master")
     {
         return Err(StoreError::not_ready(format!("{label} is a replica")));
@@ -163,25 +164,21 @@ fn probe_commands(keys: &RedisKeyNames) -> [Cmd; PROBE_COUNT] {
         layout::read_command(keys),
         keys.gates_permission_probe(),
         keys.journals_permission_probe(),
-        redis::cmd("HLEN").arg(keys.global("meta")).clone(),
-        info_command("replication"),
+        // A server that evicts may have kept only one of them.
+        redis::cmd("EXISTS")
+            .arg(keys.global("meta"))
+            .arg(keys.global("jobs"))
+            .clone(),
+        RedisServerInfo::info_command(),
         database::read_command(keys),
     ]
 }
 
 fn handshake_facts(logged_in: &LoggedInStream) -> HandshakeFacts {
-    let meta_fields = logged_in.replies[META_PROBE].as_deref();
-    let replication = logged_in.replies[REPLICATION_PROBE].as_deref();
-
     HandshakeFacts {
-        is_store_missing: meta_fields == Ok("0"),
-        online_replicas: replication.map_or(0, count_online_replicas),
+        is_store_missing: logged_in.replies[STORE_PROBE].as_deref() == Ok("0"),
+        info: logged_in.replies[INFO_PROBE].clone().unwrap_or_default(),
     }
-}
-
-/// Counts the replicas in a reply to `INFO replication` that have finished their first copy.
-pub(super) fn count_online_replicas(replication: &str) -> usize {
-    replication.matches("state=online").count()
 }
 
 pub(super) fn info_command(section: &str) -> Cmd {

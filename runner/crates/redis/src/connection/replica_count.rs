@@ -6,7 +6,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::StoreError;
 use parking_lot::Mutex;
 
-use super::connect::{count_online_replicas, info_command};
+use super::connect::info_command;
 use super::{ResendPolicy, SharedConnection};
 use crate::format::reply::into_text;
 
@@ -18,8 +18,11 @@ const VALID_FOR: Duration = Duration::from_secs(5);
 pub(super) struct ReplicaCount(Mutex<Option<(usize, Monotonic)>>);
 
 impl ReplicaCount {
-    pub(super) fn record(&self, replicas: usize) {
+    /// Counts the replicas in a reply to INFO that have finished their first copy.
+    pub(super) fn record(&self, info: &str) -> usize {
+        let replicas = info.matches("state=online").count();
         *self.0.lock() = Some((replicas, monotonic()));
+        replicas
     }
 
     fn recent(&self) -> Option<usize> {
@@ -47,14 +50,13 @@ impl SharedConnection {
         let reply = self
             .run_command(&info_command("replication"), ResendPolicy::Once)
             .await;
-        let replicas = match reply {
-            Ok(info) => count_online_replicas(&into_text(info)?),
-            Err(StoreError::Refused { .. }) => 0,
+        let info = match reply {
+            Ok(info) => into_text(info)?,
+            Err(StoreError::Refused { .. }) => String::new(),
             // The caller has sent nothing yet, even if this reply was lost.
             Err(error) => return Err(StoreError::not_ready(error.text().to_owned())),
         };
 
-        self.replica_count.record(replicas);
-        Ok(replicas)
+        Ok(self.replica_count.record(&info))
     }
 }

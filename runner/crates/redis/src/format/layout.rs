@@ -13,9 +13,8 @@ use redis::Cmd;
 
 use super::keys::RedisKeyNames;
 
-/// The layout version of a namespace with shards. Without shards it stays 1, so that earlier
-/// releases can work on the namespace. Any change of keys or values that the previous release would
-/// misread needs a higher version.
+/// The layout version of a namespace with shards. Without shards it is 1. Any change of keys or
+/// values that the previous release would misread needs a higher version.
 pub(crate) const SHARDED_LAYOUT: u64 = 2;
 const UNSHARDED_LAYOUT: u64 = 1;
 

@@ -107,6 +107,15 @@ impl LockedOutboxTable {
             .await
     }
 
+    /// A page of the waiting cancels and reschedules after `seq`, in order.
+    pub async fn waiting_changes_after(
+        &mut self,
+        seq: i64,
+    ) -> Result<Vec<OutboxRow>, SqlDriverError> {
+        let condition = after_seq(seq, "state = 0 and action <> 'enqueue'");
+        self.session.select_rows(&condition, PAGE_SIZE).await
+    }
+
     /// The rows with these numbers.
     pub async fn rows_by_seq(&mut self, numbers: &[i64]) -> Result<Vec<OutboxRow>, SqlDriverError> {
         let mut rows = Vec::new();

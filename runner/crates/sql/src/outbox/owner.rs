@@ -14,7 +14,11 @@ const NOTE_START: &str = "[owner ";
 const NOTE_END: &str = "]";
 /// Leaves room in the column `error` for the reason why a row was ignored.
 const ADDRESS_BYTES_MAX: usize = 600;
-/// The rows that can have the note. The error of a refused row can quote any text.
+const HOST_BYTES_MAX: usize = 255;
+/// Stands in the note for the host of a Redis.
+const NO_HOST: &str = "-";
+/// The rows that can have the note. The error of a refused row can quote any text. `+ 0` keeps the planner from the index
+/// on `state`.
 const NOT_REFUSED: &str = "state + 0 <> 2";
 
 /// The store that gets the rows of a table.
@@ -24,36 +28,55 @@ pub struct OutboxOwner {
     pub store_id: String,
     /// Where the store is, with its namespace.
     pub address: String,
+    /// The machine of an embedded store. The same path on two machines is two stores.
+    pub host: Option<String>,
 }
 
 impl OutboxOwner {
     /// Brings the address into the form in which a table keeps it.
-    pub fn new(store_id: String, address: &str) -> Self {
+    pub fn new(store_id: String, address: &str, host: Option<&str>) -> Self {
         Self {
             store_id,
             address: escape_to_ascii(address, ADDRESS_BYTES_MAX),
+            host: host.map(|host| escape_to_ascii(host, HOST_BYTES_MAX).replace(' ', "_")),
         }
     }
 
     fn note(&self) -> String {
-        format!("{NOTE_START}{} {}{NOTE_END}", self.store_id, self.address)
+        let host = self.host.as_deref().unwrap_or(NO_HOST);
+        format!(
+            "{NOTE_START}{} {host} {}{NOTE_END}",
+            self.store_id, self.address
+        )
+    }
+
+    fn from_note(fields: &str) -> Option<Self> {
+        let (store_id, rest) = fields.strip_suffix(NOTE_END)?.split_once(' ')?;
+        let (host, address) = rest.split_once(' ')?;
+
+        Some(Self {
+            store_id: store_id.to_owned(),
+            address: address.to_owned(),
+            host: (host != NO_HOST).then(|| host.to_owned()),
+        })
+    }
+}
+
+impl std::fmt::Display for OutboxOwner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.host {
+            Some(host) => write!(f, "{} on {host}", self.address),
+            None => f.write_str(&self.address),
+        }
     }
 }
 
 /// Splits the column `error` into the row's own text and the owner that it notes.
 pub(super) fn split_note(error: &str) -> (&str, Option<OutboxOwner>) {
-    let Some((own_text, note)) = error.split_once(NOTE_START) else {
-        return (error, None);
-    };
-
-    let fields = note
-        .strip_suffix(NOTE_END)
-        .and_then(|it| it.split_once(' '));
-    let owner = fields.map(|(store_id, address)| OutboxOwner {
-        store_id: store_id.to_owned(),
-        address: address.to_owned(),
-    });
-    (own_text, owner)
+    match error.split_once(NOTE_START) {
+        Some((own_text, fields)) => (own_text, OutboxOwner::from_note(fields)),
+        None => (error, None),
+    }
 }
 
 /// A row that has the note, or can get it.
@@ -74,7 +97,10 @@ impl LockedOutboxTable {
     /// Records the owner, or does nothing in a table that has only refused rows or none. Call it
     /// after all other changes, because they can remove the note.
     pub async fn record_owner(&mut self, owner: &OutboxOwner) -> Result<(), SqlDriverError> {
-        if self.noted_owner() == Some(owner) || self.read_owner().await?.as_ref() == Some(owner) {
+        if self.owner_row.is_none() {
+            self.read_owner().await?;
+        }
+        if self.noted_owner() == Some(owner) {
             return Ok(());
         }
 
@@ -145,8 +171,8 @@ mod tests {
 
     #[test]
     fn the_note_keeps_its_stored_format() {
-        let owner = OutboxOwner::new("a1".to_owned(), "redis://[::1]:1/0 (namespace é)");
-        let error = r"kept: taken[owner a1 redis://[::1]:1/0 (namespace \u{e9})]";
+        let owner = OutboxOwner::new("a1".to_owned(), "redis://[::1]:1/0 (namespace é)", None);
+        let error = r"kept: taken[owner a1 - redis://[::1]:1/0 (namespace \u{e9})]";
 
         assert_eq!(format!("kept: taken{}", owner.note()), error);
         assert_eq!(split_note(error), ("kept: taken", Some(owner)));

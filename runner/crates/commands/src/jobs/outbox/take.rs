@@ -5,13 +5,14 @@ use std::time::Duration;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::StoreSettings;
 use hourhand_core::names::Name;
-use hourhand_engine::{OutboxDrainError, outbox_ownership};
+use hourhand_engine::OutboxDrainError;
+use hourhand_engine::outbox_ownership::{self, OutboxTakeover};
 use hourhand_sql::outbox::OutboxTable;
 use serde::Serialize;
 
 use super::explain_error;
 use crate::context::CommandContext;
-use crate::print::output::{escape_line, print_note};
+use crate::print::output::escape_line;
 
 /// A runner's turn takes milliseconds, unless the runner is frozen.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,21 +20,22 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Serialize)]
 struct OutboxTakenOut<'a> {
     database: &'a Name,
-    owner: &'a str,
-    previous_owner: Option<&'a str>,
-    resends_rows: bool,
+    owner: Option<String>,
+    previous_owner: Option<String>,
+    resent: u64,
 }
 
 pub(super) async fn run(
     context: &mut CommandContext,
     table: &OutboxTable,
+    may_resend: bool,
 ) -> Result<(), ActionError> {
     let database = &table.settings().name;
     let store = context.open_store()?;
     let settings = StoreSettings::resolve(&context.layers)?;
-    let owner = outbox_ownership::owner_address(&*store, &settings, &context.machine.host);
+    let host = outbox_ownership::store_host(&settings, &context.machine.host);
 
-    let taking = outbox_ownership::take_over(table, &*store, &owner);
+    let taking = outbox_ownership::take_over(table, &*store, host, may_resend);
     let takeover = match tokio::time::timeout(TIMEOUT, taking).await {
         Ok(Ok(takeover)) => takeover,
         Ok(Err(OutboxDrainError::Database(error))) => {
@@ -51,22 +53,37 @@ pub(super) async fn run(
         }
     };
 
+    let OutboxTakeover::Done {
+        owner,
+        previous_owner,
+        resent,
+    } = takeover
+    else {
+        return Err(ActionError {
+            code: ExitCode::Conflict,
+            message: format!(
+                "the outbox table of {database} has sent rows that this store doesn't have, so their jobs would run again. \
+                 Bring them here with `hourhand store copy`, or wait until the old runners have deleted the rows. If the old \
+                 store is lost, add --resend"
+            ),
+        });
+    };
+
+    let text = match &owner {
+        Some(owner) => format!(
+            "the outbox table of {database} belongs to {}; rows to send again: {resent}",
+            escape_line(&owner.to_string())
+        ),
+        None => format!(
+            "the outbox table of {database} has no owner, because it is empty: the first store that gets a row will own it"
+        ),
+    };
     let answer = OutboxTakenOut {
         database,
-        owner: &owner,
-        previous_owner: takeover.previous_owner.as_deref(),
-        resends_rows: takeover.resends_rows,
+        owner: owner.map(|owner| owner.to_string()),
+        previous_owner: previous_owner.map(|owner| owner.to_string()),
+        resent,
     };
-    let text = format!(
-        "the outbox table of {database} belongs to {}",
-        escape_line(&owner)
-    );
     context.out.json_or_text(&answer, &text);
-
-    if takeover.resends_rows {
-        print_note(
-            "its runners will make jobs of the sent rows that the table still has, and this store doesn't",
-        );
-    }
     Ok(())
 }

@@ -59,7 +59,7 @@ async fn examine_table(table: &OutboxTable) -> Result<Vec<DoctorFinding>, SqlDri
         .filter(|age| *age >= STUCK_AFTER)
     {
         let message = format!("its oldest row has waited for {}", human_duration(age));
-        let fix = "check that a runner with this `outbox` setting runs, and reaches its store";
+        let fix = "check that a runner with this `outbox` setting runs, reaches its store, and owns the table";
         findings.push(database_finding(
             WAITING_CHECK,
             FindingSeverity::Warning,

@@ -215,17 +215,17 @@ fn check_replay(server: &RedisServerInfo, findings: &mut FindingCollector<'_>) {
     if losses::has_dropped_writes(server) {
         findings.error(
             "dropped-writes",
-            losses::DROPPED_WRITES,
-            losses::RECOVER_DROPPED_WRITES,
+            "it probably skipped writes when it loaded its append-only file",
+            "before you rewrite that file, follow \"After Redis has dropped writes\" in docs/operate/backup.md",
         );
     }
 
     if losses::cannot_replay(server) {
-        let fix = format!(
-            "before Redis restarts, put `{}` into redis.conf or its aclfile",
-            losses::DISABLED_DEFAULT_USER
+        findings.loss(
+            "aof-replay",
+            losses::CANNOT_REPLAY,
+            losses::RESTORE_DEFAULT_USER,
         );
-        findings.loss("aof-replay", losses::CANNOT_REPLAY, fix);
     }
 }
 

@@ -8,15 +8,11 @@ use super::server::RedisServerInfo;
 /// The first version that is known to replay its append-only file whatever the default user may do.
 const REDIS_REPLAYS_SINCE: (u32, u32) = (8, 6);
 
-/// The line of redis.conf that keeps the default user's rights, and lets no client log in as it.
-pub(super) const DISABLED_DEFAULT_USER: &str = "user default off ~* &* +@all";
-
 pub(super) const CANNOT_REPLAY: &str = "its default user may not write, so a restart drops all jobs since the last rewrite of its \
      append-only file";
-pub(super) const DROPPED_WRITES: &str =
-    "it has rejected commands since its start, probably writes in its append-only file";
-pub(super) const RECOVER_DROPPED_WRITES: &str = "don't run BGREWRITEAOF yet, because the file may still have those jobs. Stop \
-     the runners, and follow \"After Redis has dropped writes\" in docs/operate/backup.md";
+/// This line keeps the user's rights, and lets no client log in as that user.
+pub(super) const RESTORE_DEFAULT_USER: &str = "replace the `user default` line of redis.conf or the aclfile with `user default \
+     off ~* &* +@all`, and restart Redis";
 
 /// Whether it deletes any key when its memory is full.
 pub(super) fn evicts_jobs(server: &RedisServerInfo) -> bool {
@@ -48,46 +44,59 @@ pub(super) fn cannot_replay(server: &RedisServerInfo) -> bool {
     replays_as_default_user(server) && server.denies_default_user
 }
 
-/// Whether it may have skipped writes when it loaded its append-only file, which still has them.
+/// Whether it may have skipped writes when it loaded its append-only file, which hasn't been rewritten since.
 pub(super) fn has_dropped_writes(server: &RedisServerInfo) -> bool {
     server.info("aof_enabled") == Some("1")
         && server.info_number("aof_rewrites") == Some(0)
         && server.info_number("unexpected_error_replies") > Some(0)
 }
 
+/// Why the store on the server at `place` must wait, if a restart with another default user would bring back its jobs.
+/// Any write before that would reuse their numbers, and the file would then have two histories.
+pub(crate) fn pending_recovery(server: &RedisServerInfo, place: &str) -> Option<String> {
+    let has_denied_commands = server.info("errorstat_NOPERM").is_some();
+    let is_recoverable =
+        has_dropped_writes(server) && replays_as_default_user(server) && has_denied_commands;
+
+    is_recoverable.then(|| {
+        format!(
+            "{place} has dropped writes at its start, because its default user may not write. Its append-only file still \
+             has them, so don't run BGREWRITEAOF: {RESTORE_DEFAULT_USER}. First read \"After Redis has dropped writes\" in \
+             docs/operate/backup.md"
+        )
+    })
+}
+
 /// Why no store is created on the server at `place`, with the remedy. `None` for a sound server.
 pub(crate) fn refusal(server: &RedisServerInfo, place: &str) -> Option<String> {
-    let mut reasons = Vec::new();
-    let mut conf_lines = Vec::new();
+    let mut faults = Vec::new();
 
     if evicts_jobs(server) {
-        reasons.push("it evicts keys when its memory is full");
-        conf_lines.push("`maxmemory-policy noeviction`");
+        faults.push(
+            "it evicts keys when its memory is full: put `maxmemory-policy noeviction` into redis.conf, and restart Redis"
+                .to_owned(),
+        );
     }
+    // A restart with only the line in redis.conf would ignore the snapshot, and leave the server empty.
     if is_unprotected(server) {
-        reasons.push("it has neither an append-only file nor a replica");
-        conf_lines.push("`appendonly yes`");
+        faults.push(
+            "it has neither an append-only file nor a replica: run `redis-cli CONFIG SET appendonly yes`, and only then \
+             put `appendonly yes` into redis.conf"
+                .to_owned(),
+        );
     }
-    let default_user_line = format!("`{DISABLED_DEFAULT_USER}`");
     if cannot_replay(server) {
-        reasons.push(CANNOT_REPLAY);
-        conf_lines.push(&default_user_line);
+        faults.push(format!("{CANNOT_REPLAY}: {RESTORE_DEFAULT_USER}"));
     }
-    if reasons.is_empty() {
+    if faults.is_empty() {
         return None;
     }
 
-    let mut message = format!(
-        "{place} would lose jobs, so no store is created there: {}. Put {} into its redis.conf and restart it, or use \
-         another server. To accept the risk instead, write accept_lossy_redis = \"on\" into hourhand.toml",
-        reasons.join(", and "),
-        conf_lines.join(" and ")
-    );
-    if has_dropped_writes(server) {
-        message +=
-            &format!(". If you had a store there: {DROPPED_WRITES}; {RECOVER_DROPPED_WRITES}");
-    }
-    Some(message)
+    Some(format!(
+        "{place} would lose jobs, so no store is created there; {}. To accept the risk instead, write \
+         accept_lossy_redis = \"on\" into hourhand.toml",
+        faults.join("; ")
+    ))
 }
 
 #[cfg(test)]
@@ -138,7 +147,7 @@ mod tests {
             ("os:MemoryDB", None),
             (
                 "maxmemory:9 maxmemory_policy:allkeys-lru",
-                Some("`maxmemory-policy noeviction` and `appendonly yes`"),
+                Some("restart Redis; it has neither"),
             ),
         ] {
             let mut server = server(changes);
@@ -155,21 +164,33 @@ mod tests {
     fn a_default_user_without_rights_harms_only_older_servers_with_a_file() {
         for (changes, remedy) in [
             ("", None),
-            ("aof_enabled:1", Some(DISABLED_DEFAULT_USER)),
+            ("aof_enabled:1", Some(RESTORE_DEFAULT_USER)),
             (
                 "aof_enabled:1 redis_version:8.4.0",
-                Some(DISABLED_DEFAULT_USER),
+                Some(RESTORE_DEFAULT_USER),
             ),
             ("aof_enabled:1 redis_version:8.6.0", None),
             ("aof_enabled:1 redis_version:10.0.0", None),
-            (
-                "aof_enabled:1 unexpected_error_replies:7",
-                Some("don't run BGREWRITEAOF"),
-            ),
         ] {
             let mut server = server(changes);
             server.denies_default_user = true;
             assert_refusal(&server, remedy);
+        }
+    }
+
+    #[test]
+    fn a_store_waits_only_while_a_restart_would_bring_back_its_writes() {
+        let dropped = "aof_enabled:1 unexpected_error_replies:7 errorstat_NOPERM:count=7";
+
+        for (changes, waits) in [
+            (dropped.to_owned(), true),
+            (format!("{dropped} aof_rewrites:1"), false),
+            (format!("{dropped} redis_version:8.8.0"), false),
+            (format!("{dropped} unexpected_error_replies:0"), false),
+            ("aof_enabled:1 unexpected_error_replies:1".to_owned(), false),
+        ] {
+            let reason = pending_recovery(&server(&changes), "there");
+            assert_eq!(reason.is_some(), waits, "{changes}");
         }
     }
 }

@@ -7,7 +7,6 @@ use hourhand_store::{StoreError, StoreErrorCause};
 use redis::{Cmd, Value};
 
 use crate::format::keys::RedisKeyNames;
-use crate::format::reply::into_text;
 
 /// The reply to a command that the user may lack permission for, or that the server may not
 /// support.
@@ -69,7 +68,7 @@ pub(crate) struct RedisServerInfo {
     info: RestrictedCommandReply<BTreeMap<String, String>>,
     settings: RestrictedCommandReply<BTreeMap<String, String>>,
     /// Whether the server is on another machine.
-    pub(crate) is_remote: bool,
+    pub(super) is_remote: bool,
     /// Whether its default user is known to lack the permission to write jobs.
     pub(super) denies_default_user: bool,
 }
@@ -93,9 +92,12 @@ impl RedisServerInfo {
     }
 
     /// A server of which only the reply to [`Self::info_command`] is known.
-    pub(crate) fn from_info(reply: RestrictedCommandReply<Value>) -> Result<Self, StoreError> {
-        let info = reply.try_map(into_text)?;
-        Ok(Self::from_replies(info, RestrictedCommandReply::Denied))
+    pub(crate) fn from_info(info: &str, is_remote: bool) -> Self {
+        let info = RestrictedCommandReply::Available(info.to_owned());
+        Self {
+            is_remote,
+            ..Self::from_replies(info, RestrictedCommandReply::Denied)
+        }
     }
 
     /// The command that asks whether the default user may write a job. It needs admin rights.

@@ -24,8 +24,8 @@ pub async fn unmark(store: &dyn CopyBookkeepingStore) -> Result<(), StoreError> 
 /// Why runners refuse the store at `address`, and what to do.
 pub fn explanation(address: &str, target: &str) -> String {
     format!(
-        "runners refuse {address}, because its jobs were copied to {target} and would run twice. Use that store, after \
-         repeating the copy if it has failed. To go on with this one instead, as after a rehearsal or a backup, run \
+        "runners refuse {address}, because its jobs were copied to {target} and would run twice. Use that store; if the \
+         copy failed, repeat it first. To go on with this one instead, as after a rehearsal or a backup, run \
          `hourhand store reopen` on it"
     )
 }
