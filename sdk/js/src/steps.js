@@ -169,7 +169,7 @@ function checkContents(value) {
     if (typeof inner === "bigint") return 0;
     storable(key, inner);
     if (hasHiddenFields(inner)) {
-      const what = `an instance of ${inner.constructor?.name}, whose private fields would be lost`;
+      const what = `an instance of ${inner.constructor?.name}, whose private fields or message would be lost`;
       throw new Permanent(`${placeOf(key)}: expected JSON, got ${what}: return plain data, or add toJSON`);
     }
     return inner;

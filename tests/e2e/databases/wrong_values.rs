@@ -88,6 +88,12 @@ fn a_number_that_mariadb_compares_with_text_deletes_nothing() {
         "write",
         "update orders set note = 'a' where state = :a",
     );
+    site.db.sql("create table seen (id int primary key)");
+    site.put_with(
+        "copies",
+        "write",
+        "insert ignore into seen select id from orders where state = :a; select row_count()",
+    );
     let _runner = site.here.runner(&[]);
 
     for value in [json!(0), json!(false)] {
@@ -100,7 +106,13 @@ fn a_number_that_mariadb_compares_with_text_deletes_nothing() {
     for kind in ["counted", "counted_with_settings", "counted_variable"] {
         assert!(failure(&site.job(kind, zero)).contains("grant \"write\""));
     }
-    for kind in ["variable", "prepared", "prepared_with_settings", "updates"] {
+    for kind in [
+        "variable",
+        "prepared",
+        "prepared_with_settings",
+        "updates",
+        "copies",
+    ] {
         assert!(failure(&site.job(kind, zero)).contains("cast(PARAMETER as char)"));
     }
     assert_eq!(
@@ -108,6 +120,11 @@ fn a_number_that_mariadb_compares_with_text_deletes_nothing() {
             .number("select count(*) from orders where note is null"),
         2
     );
+
+    // The second run has a warning about its duplicate.
+    for _ in 0..2 {
+        assert_eq!(site.job("copies", r#"{"a": "paid"}"#)["state"], "completed");
+    }
 
     for job in run_everywhere(&site, DELETE, &json!("paid")) {
         assert_eq!(job["state"], "completed");

@@ -137,6 +137,7 @@ const CASES: Record<string, (job: Job, get: () => Promise<number>) => unknown> =
   used: (job, get) => Object(job.step("a", get)).order.id,
   response: (job) => job.step("a", () => new Response()),
   blob: (job) => job.step("a", () => [new Blob(["a"])]),
+  error: (job) => job.step("a", () => ({ error: new Error("declined") })),
   hidden: (job) => {
     class Money {
       currency = "EUR";
@@ -151,6 +152,7 @@ const CASES: Record<string, (job: Job, get: () => Promise<number>) => unknown> =
   stuck: (job) => job.step("a", () => new Promise(() => {})),
   async whole(job, get) {
     const date = await job.step("leave work", () => {
+      job.log.warn("left behind");
       nap(1)
         .then(get)
         .then(() => job.send("saga", job.id, "early", 2n ** 60n));

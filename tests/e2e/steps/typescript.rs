@@ -9,7 +9,7 @@ use hourhand_harness::inputs::languages::build;
 use hourhand_harness::test_store::StoreKind;
 
 /// The case in `saga.ts`, and a part of its failure.
-const MISTAKES: [(&str, &str); 12] = [
+const MISTAKES: [(&str, &str); 13] = [
     ("outside", "an HTTP request outside a step"),
     ("nested", "inside another step"),
     (
@@ -23,6 +23,7 @@ const MISTAKES: [(&str, &str); 12] = [
     ("used", "is not awaited"),
     ("blob", "got a Blob"),
     ("response", "got a Response"),
+    ("error", "got an instance of Error"),
     ("hidden", "got an instance of Money"),
     ("random", "crypto.randomUUID outside a step"),
 ];
@@ -73,4 +74,5 @@ fn mistakes_are_named_and_a_whole_life_completes(store: StoreKind) {
         json!(["1970-01-01T00:00:00.000Z", {"cents": 990}, [1_u64 << 60, null], answers, []])
     );
     assert_eq!(sagas.gates.arrivals("body"), 1);
+    assert_eq!(sagas.here.job("whole")["warnings"], 1, "that of its step");
 }

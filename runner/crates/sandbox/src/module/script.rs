@@ -555,8 +555,12 @@ fn changes_chosen_rows(tokens: &[SqlToken<'_>]) -> bool {
     let is_change = |token: &SqlToken<'_>| token.is_any_of("update delete merge");
     let begins_change =
         |pair: &[SqlToken<'_>]| is_change(&pair[1]) && !pair[0].is_any_of("for key do");
-    if tokens[0].is_any_of("set") {
-        return tokens.iter().any(is_change);
+    if let [set, statement, settings @ ..] = tokens
+        && set.is_any_of("set")
+        && statement.is_any_of("statement")
+    {
+        let mut words = settings.iter().skip_while(|token| !token.is_any_of("for"));
+        return words.nth(1).is_some_and(is_change);
     }
     is_change(&tokens[0]) || tokens[0].is_any_of("with") && tokens.windows(2).any(begins_change)
 }

@@ -142,7 +142,8 @@ impl MysqlConnection {
             && calls_function(query.text, function)
         {
             return Err(SqlDriverError::WrongValue(format!(
-                "{}() is not known after a statement whose times or warnings the runner had to look at: use that statement's answer",
+                "{}() is not known after a statement whose times or warnings the runner had to look at: use that statement's answer, \
+                 or avoid its warnings, as with WHERE NOT EXISTS in place of IGNORE",
                 function.to_uppercase()
             )));
         }

@@ -6,7 +6,7 @@ use super::state::UnreadWarnings;
 use super::statement_kind::calls_function;
 use super::{MysqlConnection, query_strings};
 use crate::driver::DriverQuery;
-use crate::{NoticeLevel, SqlDialect, SqlDriverError, Statement};
+use crate::{NoticeLevel, SqlDialect, SqlDriverError, SqlValue, Statement};
 
 /// The columns in which statements such as `OPTIMIZE TABLE` report their results and errors.
 pub(super) const MAINTENANCE_COLUMNS: [&str; 4] = ["Table", "Op", "Msg_type", "Msg_text"];
@@ -31,6 +31,11 @@ fn wrong_value_message(code: &str) -> Option<String> {
     Some(format!("{message} (code {code})"))
 }
 
+/// The server compares text with a number by converting the text, and most text becomes 0.
+fn equals_any_text(parameter: &SqlValue) -> bool {
+    matches!(parameter, SqlValue::Integer(0) | SqlValue::Boolean(false))
+}
+
 /// In strict mode, the server raises the warning of a comparison as an error if the statement writes.
 pub(super) fn classify_coercion(error: SqlDriverError, query: DriverQuery<'_>) -> SqlDriverError {
     if let SqlDriverError::Failed(failure) = &error
@@ -45,18 +50,20 @@ pub(super) fn classify_coercion(error: SqlDriverError, query: DriverQuery<'_>) -
 
 impl MysqlConnection {
     /// Reads the warnings at once if a parameter may have chosen the wrong rows, so that the handler doesn't act on them.
-    /// Those of an insert without a `SELECT` can wait until the commit, which keeps `ROW_COUNT()` after `INSERT IGNORE`.
+    /// Those of an insert can wait until the commit, which keeps `ROW_COUNT()` after `INSERT IGNORE`, unless it may have
+    /// selected all rows.
     pub(super) async fn check_coercion(
         &mut self,
         statement: Statement<'_>,
     ) -> Result<(), SqlDriverError> {
         let unread = self.session.unread_warnings.as_ref();
-        let has_parameters = unread.is_some_and(|unread| unread.has_parameters);
-        let inserts_only_values = || {
-            statement.starts_with(SqlDialect::Mysql, "insert replace")
-                && !statement.has_word(SqlDialect::Mysql, "select")
+        let Some(unread) = unread.filter(|unread| unread.has_parameters) else {
+            return Ok(());
         };
-        if has_parameters && !inserts_only_values() {
+
+        let selects_by_zero = statement.has_word(SqlDialect::Mysql, "select")
+            && unread.parameters.iter().any(equals_any_text);
+        if selects_by_zero || !statement.starts_with(SqlDialect::Mysql, "insert replace") {
             self.read_warnings("").await?;
             self.session.clobbered_function = Some("row_count");
         }

@@ -8,6 +8,8 @@ use crate::{SqlDriverError, SqlValue};
 
 const TIMESTAMP: Oid = 1114;
 const TIMESTAMP_ARRAY: Oid = 1115;
+/// Longer text is no time.
+const TIME_BYTES_MAX: usize = 100;
 
 /// Text that a placeholder of one type misreads.
 #[derive(Clone, Copy)]
@@ -47,7 +49,7 @@ impl Misreading {
         let text = text.trim();
         let is_in_utc = match TimestampText::parse(text) {
             Some(time) => time.has_zone().then(|| time.is_in_utc())?,
-            None => ["UTC", "GMT", "+0000", "-0000"].contains(&trailing_zone(text)?),
+            None => is_utc(zone_after_time_of_day(text)?),
         };
 
         if is_in_utc {
@@ -65,7 +67,7 @@ impl Misreading {
             ),
             Self::Offset => format!(
                 "parameter {number} has an offset, which a timestamp without a zone would drop: write PARAMETER::timestamptz, \
-                 or timestamptz[] for a list, to convert it to the session's zone"
+                 or = any(PARAMETER::timestamptz[]) for a list, to convert it to the session's zone"
             ),
             Self::UtcAsLocal => format!(
                 "parameter {number} is in UTC, but this session's now() gives a timestamp without a zone local times. If the \
@@ -75,15 +77,26 @@ impl Misreading {
     }
 }
 
-/// The zone of a time such as `2026-01-02 10:00:00 PST`, or `Fri, 02 Jan 2026 10:00:00 +0800`.
-fn trailing_zone(text: &str) -> Option<&str> {
-    let mut words = text.rsplit(' ');
-    let zone = words.next()?;
-    let follows_time = words.next()?.contains(':');
+/// The zone of a time such as `2026-01-02 10:00:00 PST`, or `Fri Jan 2 10:00:00 +0800 2026`.
+fn zone_after_time_of_day(text: &str) -> Option<&str> {
+    if text.len() > TIME_BYTES_MAX {
+        return None;
+    }
 
-    // Two letters are AM, PM or an era.
-    let is_name = zone.len() > 2 && zone.starts_with(char::is_uppercase);
-    (follows_time && (is_name || zone.starts_with(['+', '-']))).then_some(zone)
+    // Words of two letters are AM, PM or an era.
+    let is_zone = |word: &&str| {
+        word.starts_with(['+', '-']) || word.len() > 2 && word.starts_with(char::is_alphabetic)
+    };
+    text.split(' ')
+        .skip_while(|word| !word.contains(':'))
+        .skip(1)
+        .find(is_zone)
+}
+
+/// Whether a zone is `UTC`, `Etc/UTC`, `GMT+0000`, `+00:00` or the like.
+fn is_utc(zone: &str) -> bool {
+    let name = zone.trim_end_matches(['+', '-', '0', ':']).to_lowercase();
+    ["", "utc", "gmt"].contains(&name.trim_start_matches("etc/"))
 }
 
 /// Whether [`check`] can fail, so that a commit must wait for it.
@@ -135,6 +148,10 @@ mod tests {
             ("2026-01-02 10:00:00 UTC", TIMESTAMP, true, true),
             ("2026-01-02 10:00:00 PST", TIMESTAMP, false, true),
             ("Fri, 02 Jan 2026 10:00:00 +0800", TIMESTAMP, false, true),
+            ("Fri Jan  2 10:00:00 pst 2026", TIMESTAMP, false, true),
+            ("Jan 2 2026 10:00 AM PST", TIMESTAMP, false, true),
+            ("Fri Jan 02 2026 10:00:00 GMT+0000", TIMESTAMP, false, false),
+            ("2026-01-02 10:00:00 Etc/UTC", TIMESTAMP, false, false),
             ("2026-01-02 10:00 PM", TIMESTAMP, true, false),
         ] {
             let parameters = [SqlValue::Text(text.to_owned())];
