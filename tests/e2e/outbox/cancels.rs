@@ -139,6 +139,13 @@ fn a_full_store_gets_the_cancels_behind_its_first_batch() {
     shop.drained();
     let states = ["reopened", "new"].map(|id| shop.here.job(id)["state"].clone());
     assert_eq!(states, ["scheduled", "cancelled"]);
+
+    // This time, the first batch has only cancels.
+    server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
+    let mut rows: Vec<_> = (0..1_100).map(|id| cancel(&format!("gone-{id}"))).collect();
+    rows.push(cancel("reopened"));
+    shop.insert(&rows);
+    shop.here.job_in("reopened", "cancelled");
 }
 
 #[test]

@@ -116,11 +116,11 @@ impl OutboxDrainer {
     ) -> Self {
         let store_handle = &runner.store_handle;
         let name = database.name.clone();
-        let host = ownership::store_host(&settings.store, &settings.host);
+        let place = ownership::EmbeddedStorePlace::of(&settings.store, &settings.host);
 
         Self {
             table: OutboxTable::new(Arc::clone(database)),
-            ownership: OutboxOwnership::new(name.clone(), host, policy),
+            ownership: OutboxOwnership::new(name.clone(), place, policy),
             processor: OutboxBatchProcessor::new(
                 name.clone(),
                 outbox_settings.clone(),

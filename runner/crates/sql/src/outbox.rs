@@ -15,7 +15,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 
 pub use self::drain::LockedOutboxTable;
-pub use self::owner::OutboxOwner;
+pub use self::owner::{OutboxOwner, OutboxOwnerFile};
 pub use self::statements::schema;
 use self::statements::{OutboxSqlBuilder, READ_ONLY};
 use crate::database::{Database, internal_limits, internal_query, read_internal, with_timeout};

@@ -109,9 +109,14 @@ impl OutboxBatchProcessor {
             newest_insert: parsed.newest_insert,
             lost_at,
         };
-        let sent_at = mark.advance(store, batch).await?;
+        let sent_at = mark.advance(store, batch).await;
+        // A full store takes a batch that has only cancels, but not the mark.
+        if let Err(StoreError::Full(_)) = sent_at {
+            self.send_later_cancels(&sender, locked_table, &rows, &mark, offset, &context)
+                .await?;
+        }
         let counts = self
-            .mark_rows(locked_table, &rows, &parsed, sent_at)
+            .mark_rows(locked_table, &rows, &parsed, sent_at?)
             .await?;
         Ok(OutboxBatchSummary { counts, has_more })
     }

@@ -144,7 +144,7 @@ impl LastSentOutboxBatchMarker {
 
     /// Records that the store has one more batch. Returns the batch's `sent_at`.
     pub(super) async fn advance(
-        self,
+        &self,
         store: &dyn HandlerStateStore,
         batch: SentOutboxBatchTimes,
     ) -> Result<DatabaseTimestamp, StoreError> {

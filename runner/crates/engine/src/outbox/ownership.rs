@@ -1,10 +1,13 @@
 //! Decides whether an outbox table belongs to this store. A second store would find that it lacks
 //! the table's sent rows, and run their jobs again.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
 use hourhand_config::StoreSettings;
 use hourhand_core::names::Name;
-use hourhand_sql::outbox::{LockedOutboxTable, OutboxOwner, OutboxTable};
-use hourhand_store::Store;
+use hourhand_sql::outbox::{LockedOutboxTable, OutboxOwner, OutboxOwnerFile, OutboxTable};
+use hourhand_store::{Store, StoreError};
 
 use super::mark::LastSentOutboxBatchMarker;
 use super::{OutboxDrainError, POLL_INTERVAL, WhenToDrainOutboxTables};
@@ -53,7 +56,7 @@ enum SentRowsInStore {
 /// One store's claim to the table of one database.
 pub(super) struct OutboxOwnership {
     database: Name,
-    host: Option<String>,
+    place: Option<EmbeddedStorePlace>,
     pub(super) policy: WhenToDrainOutboxTables,
     /// This store, as of the last turn in which it was the owner.
     last_owned_as: Option<OutboxOwner>,
@@ -62,11 +65,14 @@ pub(super) struct OutboxOwnership {
 }
 
 impl OutboxOwnership {
-    /// `host` is the [`store_host`].
-    pub(super) fn new(database: Name, host: Option<&str>, policy: WhenToDrainOutboxTables) -> Self {
+    pub(super) fn new(
+        database: Name,
+        place: Option<EmbeddedStorePlace>,
+        policy: WhenToDrainOutboxTables,
+    ) -> Self {
         Self {
             database,
-            host: host.map(str::to_owned),
+            place,
             policy,
             last_owned_as: None,
             foreign: None,
@@ -88,7 +94,7 @@ impl OutboxOwnership {
         let is_as_before = recorded == self.last_owned_as && !may_be_emptied;
         let this = match &self.last_owned_as {
             Some(this) if is_as_before => this.clone(),
-            _ => this_store(store, self.host.as_deref()).await?,
+            _ => this_store(store, self.place.as_ref()).await?,
         };
 
         if recorded.as_ref() != Some(&this) {
@@ -138,9 +144,17 @@ impl OutboxOwnership {
         if recorded.address != this.address {
             return false;
         }
-        // Each new container has another host name.
-        if recorded.host != this.host {
-            return recorded.store_id == this.store_id && sent_rows == SentRowsInStore::All;
+        let has_same_identity = recorded.store_id == this.store_id;
+        if let (Some(recorded_file), Some(file)) = (&recorded.file, &this.file)
+            && recorded_file.host != file.host
+        {
+            // Each new container has another host name.
+            let is_same_file = has_same_identity && recorded_file.inode == file.inode;
+            return is_same_file && sent_rows == SentRowsInStore::All;
+        }
+        // A file that was restored in its place.
+        if has_same_identity {
+            return true;
         }
 
         // Only the identity differs. Either this store was emptied, or a second server with this address has taken the
@@ -150,20 +164,37 @@ impl OutboxOwnership {
     }
 }
 
-/// The host by which a table knows a store: this machine for an embedded one.
-pub fn store_host<'a>(settings: &StoreSettings, machine: &'a str) -> Option<&'a str> {
-    settings.url.file().map(|_| machine)
+/// Where the file of an embedded store is.
+#[derive(Debug)]
+pub struct EmbeddedStorePlace {
+    host: String,
+    path: PathBuf,
+}
+
+impl EmbeddedStorePlace {
+    /// `None` for a Redis. `host` is the name of this machine.
+    pub fn of(settings: &StoreSettings, host: &str) -> Option<Self> {
+        Some(Self {
+            host: host.to_owned(),
+            path: settings.url.file()?.to_owned(),
+        })
+    }
+
+    fn read_file(&self) -> Result<OutboxOwnerFile, StoreError> {
+        let metadata = self.path.metadata().map_err(|error| {
+            StoreError::not_ready(format!("cannot find {}: {error}", self.path.display()))
+        })?;
+        Ok(OutboxOwnerFile::new(&self.host, metadata.ino()))
+    }
 }
 
 async fn this_store(
     store: &dyn Store,
-    host: Option<&str>,
+    place: Option<&EmbeddedStorePlace>,
 ) -> Result<OutboxOwner, OutboxDrainError> {
-    Ok(OutboxOwner::new(
-        store.identity().await?,
-        &store.address(),
-        host,
-    ))
+    let store_id = store.identity().await?;
+    let file = place.map(EmbeddedStorePlace::read_file).transpose()?;
+    Ok(OutboxOwner::new(store_id, &store.address(), file))
 }
 
 /// The `sent_at` of the store's last batch. 0 if it has never got one.
@@ -208,10 +239,10 @@ pub enum OutboxTakeover {
 pub async fn take_over(
     table: &OutboxTable,
     store: &dyn Store,
-    host: Option<&str>,
+    place: Option<&EmbeddedStorePlace>,
     may_resend: bool,
 ) -> Result<OutboxTakeover, OutboxDrainError> {
-    let this = this_store(store, host).await?;
+    let this = this_store(store, place).await?;
     let mut locked_table = loop {
         match table.try_begin_drain().await? {
             Some(locked_table) => break locked_table,
@@ -246,7 +277,15 @@ mod tests {
     use super::*;
 
     fn owner(store_id: &str, address: &str, host: &str) -> OutboxOwner {
-        OutboxOwner::new(store_id.to_owned(), address, Some(host))
+        OutboxOwner::new(
+            store_id.to_owned(),
+            address,
+            Some(OutboxOwnerFile::new(host, 1)),
+        )
+    }
+
+    fn copy_on(host: &str) -> OutboxOwner {
+        OutboxOwner::new("id".to_owned(), "here", Some(OutboxOwnerFile::new(host, 2)))
     }
 
     fn ownership(policy: WhenToDrainOutboxTables) -> OutboxOwnership {
@@ -266,6 +305,8 @@ mod tests {
             ("an emptied store of dev", Some(owner("old", "here", "a")), NoMark, IfOwnerAndNotEmptied, false),
             ("a clone from a backup", Some(owner("id", "there", "a")), All, IfOwner, false),
             ("a new container", Some(owner("id", "here", "b")), All, IfOwner, true),
+            ("a copy on another machine", Some(copy_on("b")), All, IfOwner, false),
+            ("a file of dev that was restored in its place", Some(copy_on("a")), OnlyOlder, IfOwnerAndNotEmptied, true),
             ("an older file on another machine", Some(owner("id", "here", "b")), OnlyOlder, IfOwner, false),
             ("the same path on another machine", Some(owner("other", "here", "b")), All, IfOwner, false),
             ("another deployment", Some(owner("other", "there", "a")), NoMark, IfOwner, false),

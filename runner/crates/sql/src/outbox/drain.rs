@@ -191,10 +191,10 @@ impl LockedOutboxTable {
             .await
     }
 
-    /// Whether a row was sent after this time.
+    /// Whether a row was sent after this time, even if it waits again.
     pub async fn has_sent_after(&mut self, ms: u64) -> Result<bool, SqlDriverError> {
         let condition = format!(
-            "sent_at > {} and state + 0 = 1 order by sent_at",
+            "sent_at > {} order by sent_at",
             self.session.sql.timestamp_literal(ms)
         );
         let answer = self.session.read(&select_seqs(&condition, 1)).await?;

@@ -14,9 +14,9 @@ const NOTE_START: &str = "[owner ";
 const NOTE_END: &str = "]";
 /// Leaves room in the column `error` for the reason why a row was ignored.
 const ADDRESS_BYTES_MAX: usize = 600;
-const HOST_BYTES_MAX: usize = 255;
-/// Stands in the note for the host of a Redis.
-const NO_HOST: &str = "-";
+const HOST_BYTES_MAX: usize = 200;
+/// Stands in the note for the file of a Redis.
+const NO_FILE: &str = "-";
 /// The rows that can have the note. The error of a refused row can quote any text. `+ 0` keeps the planner from the index
 /// on `state`.
 const NOT_REFUSED: &str = "state + 0 <> 2";
@@ -28,44 +28,73 @@ pub struct OutboxOwner {
     pub store_id: String,
     /// Where the store is, with its namespace.
     pub address: String,
-    /// The machine of an embedded store. The same path on two machines is two stores.
-    pub host: Option<String>,
+    /// `None` for a Redis.
+    pub file: Option<OutboxOwnerFile>,
+}
+
+/// The file of an embedded store. The same path on two machines is two stores.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutboxOwnerFile {
+    /// The name of its machine.
+    pub host: String,
+    /// A volume keeps this number in a new container, and a copy has another.
+    pub inode: u64,
+}
+
+impl OutboxOwnerFile {
+    /// Brings the host into the form in which a table keeps it.
+    pub fn new(host: &str, inode: u64) -> Self {
+        Self {
+            host: escape_to_ascii(host, HOST_BYTES_MAX).replace(' ', "_"),
+            inode,
+        }
+    }
 }
 
 impl OutboxOwner {
     /// Brings the address into the form in which a table keeps it.
-    pub fn new(store_id: String, address: &str, host: Option<&str>) -> Self {
+    pub fn new(store_id: String, address: &str, file: Option<OutboxOwnerFile>) -> Self {
         Self {
             store_id,
             address: escape_to_ascii(address, ADDRESS_BYTES_MAX),
-            host: host.map(|host| escape_to_ascii(host, HOST_BYTES_MAX).replace(' ', "_")),
+            file,
         }
     }
 
     fn note(&self) -> String {
-        let host = self.host.as_deref().unwrap_or(NO_HOST);
+        let file = match &self.file {
+            Some(OutboxOwnerFile { host, inode }) => format!("{inode}@{host}"),
+            None => NO_FILE.to_owned(),
+        };
         format!(
-            "{NOTE_START}{} {host} {}{NOTE_END}",
+            "{NOTE_START}{} {file} {}{NOTE_END}",
             self.store_id, self.address
         )
     }
 
     fn from_note(fields: &str) -> Option<Self> {
         let (store_id, rest) = fields.strip_suffix(NOTE_END)?.split_once(' ')?;
-        let (host, address) = rest.split_once(' ')?;
+        let (file, address) = rest.split_once(' ')?;
+        let file = match file.split_once('@') {
+            Some((inode, host)) => Some(OutboxOwnerFile {
+                host: host.to_owned(),
+                inode: inode.parse().ok()?,
+            }),
+            None => None,
+        };
 
         Some(Self {
             store_id: store_id.to_owned(),
             address: address.to_owned(),
-            host: (host != NO_HOST).then(|| host.to_owned()),
+            file,
         })
     }
 }
 
 impl std::fmt::Display for OutboxOwner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.host {
-            Some(host) => write!(f, "{} on {host}", self.address),
+        match &self.file {
+            Some(file) => write!(f, "{} on {}", self.address, file.host),
             None => f.write_str(&self.address),
         }
     }
@@ -177,5 +206,11 @@ mod tests {
         assert_eq!(format!("kept: taken{}", owner.note()), error);
         assert_eq!(split_note(error), ("kept: taken", Some(owner)));
         assert_eq!(split_note("kept: taken"), ("kept: taken", None));
+
+        let file = OutboxOwnerFile::new("web 1", 7);
+        let owner = OutboxOwner::new("a1".to_owned(), "sqlite:/jobs.db", Some(file));
+        let error = "[owner a1 7@web_1 sqlite:/jobs.db]";
+        assert_eq!(owner.note(), error);
+        assert_eq!(split_note(error), ("", Some(owner)));
     }
 }

@@ -33,9 +33,9 @@ pub(super) async fn run(
     let database = &table.settings().name;
     let store = context.open_store()?;
     let settings = StoreSettings::resolve(&context.layers)?;
-    let host = outbox_ownership::store_host(&settings, &context.machine.host);
+    let place = outbox_ownership::EmbeddedStorePlace::of(&settings, &context.machine.host);
 
-    let taking = outbox_ownership::take_over(table, &*store, host, may_resend);
+    let taking = outbox_ownership::take_over(table, &*store, place.as_ref(), may_resend);
     let takeover = match tokio::time::timeout(TIMEOUT, taking).await {
         Ok(Ok(takeover)) => takeover,
         Ok(Err(OutboxDrainError::Database(error))) => {

@@ -54,9 +54,15 @@ pub(super) fn has_dropped_writes(server: &RedisServerInfo) -> bool {
 /// Why the store on the server at `place` must wait, if a restart with another default user would bring back its jobs.
 /// Any write before that would reuse their numbers, and the file would then have two histories.
 pub(crate) fn pending_recovery(server: &RedisServerInfo, place: &str) -> Option<String> {
-    let has_denied_commands = server.info("errorstat_NOPERM").is_some();
+    // A file whose end was cut off gives one error, and a client can have caused one denial.
+    let errors = server.info_number("unexpected_error_replies").unwrap_or(0);
+    let denials = server
+        .info("errorstat_NOPERM")
+        .and_then(|line| line.strip_prefix("count=")?.parse().ok());
+    let were_all_denied = errors > 1 && denials >= Some(errors);
+
     let is_recoverable =
-        has_dropped_writes(server) && replays_as_default_user(server) && has_denied_commands;
+        has_dropped_writes(server) && replays_as_default_user(server) && were_all_denied;
 
     is_recoverable.then(|| {
         format!(
@@ -187,6 +193,8 @@ mod tests {
             (format!("{dropped} aof_rewrites:1"), false),
             (format!("{dropped} redis_version:8.8.0"), false),
             (format!("{dropped} unexpected_error_replies:0"), false),
+            (format!("{dropped} unexpected_error_replies:1"), false),
+            (format!("{dropped} errorstat_NOPERM:count=1"), false),
             ("aof_enabled:1 unexpected_error_replies:1".to_owned(), false),
         ] {
             let reason = pending_recovery(&server(&changes), "there");
