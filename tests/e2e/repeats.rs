@@ -44,6 +44,7 @@ fn in_rust() {
 fn in_typescript() {
     let stage = build_and_try("acts.ts", include_str!("repeats/acts.ts"));
     concurrent_requests(&stage);
+    left_out_request(&stage);
 }
 
 #[test]
@@ -377,6 +378,24 @@ fn concurrent_requests(stage: &Stage) {
 
     let jobs = scene.run(vec![acts; 2]);
     scene.assert_ends(&jobs, &[("completed", 1); 2], 8);
+}
+
+fn left_out_request(stage: &Stage) {
+    let scene = Scene::new(stage, 1, HAS_STATE, "");
+    let _runner = scene.here.runner(&[]);
+    let acts = json!([
+        ["read_count", ""],
+        ["post_if_uncounted", scene.url("/meet/both/2")],
+        ["write_count", ""]
+    ]);
+
+    let jobs = scene.run(vec![acts; 2]);
+    scene.assert_ends(&jobs, &[("completed", 1); 2], 2);
+    let warned = jobs.iter().filter(|job| {
+        job.to_string()
+            .contains("a POST was sent before a conflict")
+    });
+    assert_eq!(warned.count(), 1, "{jobs:#?}");
 }
 
 fn slow_server(stage: &Stage) {

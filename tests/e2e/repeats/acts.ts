@@ -13,6 +13,8 @@ handler("acts", async (acts: [string, string][], job) => {
       await (await fetch(argument, { method: "POST", body })).text();
     } else if (act === "post_count") {
       await fetch(argument, { method: "POST", body: String(count) });
+    } else if (act === "post_if_uncounted") {
+      if (count === 0) await fetch(argument, { method: "POST" });
     } else if (act === "post_key") {
       await fetch(argument, { method: "POST", body: job.idempotencyKey });
     } else if (act === "read_count") {

@@ -219,9 +219,9 @@ impl JobExecutor {
             return by_manifest;
         }
 
-        if self.sandbox.is_waiting_for_memory(kind.as_str())
-            || self.repeat_turns.has_waiting_job(kind)
-        {
+        // A job that waits for its turn keeps its slot.
+        let has_long_lines = self.repeat_turns.waiting_count(kind) > self.in_flight.slots() / 4;
+        if has_long_lines || self.sandbox.is_waiting_for_memory(kind.as_str()) {
             return Some(0);
         }
 

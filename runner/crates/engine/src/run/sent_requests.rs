@@ -4,6 +4,7 @@
 //! stays here instead, and a *repeat* gets the responses of the run before it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::route::HandlerVersionRoute;
@@ -18,8 +19,9 @@ use crate::shared::random_unit;
 
 /// Each conflict means that another job has won. So only a job that is slower than a steady stream of others needs this bound.
 const REPEATS_MAX: u32 = 100;
-/// One conflict is chance. From this repeat on, the jobs of a kind take turns.
-const FIRST_REPEAT_IN_TURN: u32 = 2;
+/// The longest pause before the first repeat. It doubles with each further one, so that jobs without a turn spread out.
+const FIRST_PAUSE_MAX: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The recorder of a run, if a journal or a repeat may need one.
 pub(super) fn start_recording(
@@ -80,21 +82,35 @@ pub(super) async fn prepare_repeat(executor: &JobExecutor, job: &ActiveJob) -> R
         "after a conflict, the job runs again with the responses that it has got",
     );
 
-    if repeats >= FIRST_REPEAT_IN_TURN && !job.sent.has_turn() {
-        tokio::select! {
-            turn = executor.repeat_turns.take(&job.job.kind) => job.sent.keep_turn(turn),
-            _ = job.stop.stopped() => {}
-        }
+    tokio::select! {
+        () = make_way(executor, job) => {}
+        _ = job.stop.stopped() => {}
     }
     Ok(())
+}
+
+/// Waits for the job's turn if it is known what the job competes for, and else for a random time.
+async fn make_way(executor: &JobExecutor, job: &ActiveJob) {
+    if !job.sent.has_turn()
+        && let Some(key) = job.sent.contested_key()
+    {
+        let turn = executor.repeat_turns.take(&job.job.kind, key).await;
+        job.sent.keep_turn(turn);
+        return;
+    }
+
+    let longest = FIRST_PAUSE_MAX.saturating_mul(2u32.saturating_pow(job.sent.repeat_number - 1));
+    tokio::time::sleep(longest.min(PAUSE_MAX).mul_f64(random_unit())).await;
 }
 
 /// Asks the store to leave the job here after a conflict in state, if it has sent a request.
 pub(super) fn keep_lease_if_sent(job: &ActiveJob, settlement: &mut Settlement) {
     if let Some(effects) = &mut settlement.effects
         && let Some(state) = &mut effects.state
+        && job.sent.has_sent()
     {
-        state.keeps_lease_on_conflict = job.sent.has_sent();
+        state.keeps_lease_on_conflict = true;
+        job.sent.record_state_reads(&state.reads);
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the runs of one claim of a job have sent. `run/sent_requests.rs` has the rules.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -19,8 +20,17 @@ pub(crate) struct SentSoFar {
     /// The recording of the last run, if a repeat may use it.
     recording: Mutex<Option<Arc<JournalRecorder>>>,
     has_lost_database_conflict: AtomicBool,
-    /// The turn among the repeats of its kind. The job keeps it until the store has its outcome.
+    state_reads: Mutex<StateReads>,
+    /// The turn among the repeats that compete for a key. The job keeps it until the store has its outcome.
     turn: Mutex<Option<OwnedMutexGuard<()>>>,
+}
+
+#[derive(Default, Clone)]
+struct StateReads {
+    /// The keys that the last run has read, with their versions.
+    versions: HashMap<String, u64>,
+    /// One of them that had another version in the run before that.
+    contested_key: Option<String>,
 }
 
 impl SentSoFar {
@@ -33,8 +43,26 @@ impl SentSoFar {
             is_safe_to_restart: AtomicBool::new(false),
             recording: Mutex::new(self.recording()),
             has_lost_database_conflict: AtomicBool::new(false),
+            state_reads: Mutex::new(self.state_reads.lock().clone()),
             turn: Mutex::new(self.turn.lock().take()),
         }
+    }
+
+    pub(crate) fn record_state_reads(&self, reads: &[(String, u64)]) {
+        let mut last = self.state_reads.lock();
+        let contested = reads
+            .iter()
+            .find(|(key, version)| last.versions.get(key).is_some_and(|it| it != version));
+
+        *last = StateReads {
+            versions: reads.iter().cloned().collect(),
+            contested_key: contested.map(|(key, _)| key.clone()),
+        };
+    }
+
+    /// The state entry over which the job has lost a conflict. It is known from the second repeat on.
+    pub(crate) fn contested_key(&self) -> Option<String> {
+        self.state_reads.lock().contested_key.clone()
     }
 
     pub(crate) fn has_turn(&self) -> bool {

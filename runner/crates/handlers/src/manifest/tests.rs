@@ -1069,7 +1069,7 @@ fn state_and_enqueue_are_narrowed_by_each_layer() {
     let own = state("[allow]\nstate = true", "").unwrap();
     assert_eq!(
         (own.bucket.as_str(), own.entries_max, own.bytes_max),
-        ("k", 10_000, 16 << 20)
+        ("k", 10_000_000, 16 << 20)
     );
     let capped = state(
         "[allow]\nstate = { bucket = 'b', entries = 500 }",

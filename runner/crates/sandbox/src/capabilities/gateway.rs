@@ -187,9 +187,7 @@ impl RecordReplayGateway {
 
     pub(super) fn recorder(&self) -> Option<&JournalRecorder> {
         match &self.mode {
-            LiveOrReplayMode::Live(_, recorder) => recorder
-                .as_deref()
-                .filter(|recorder| recorder.records_everything()),
+            LiveOrReplayMode::Live(_, recorder) => recorder.as_deref(),
             LiveOrReplayMode::Replay(replay) => Some(&replay.recorder),
         }
     }

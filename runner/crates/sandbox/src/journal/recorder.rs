@@ -73,9 +73,7 @@ impl JournalRecorder {
             monotonic: Mutex::new(self.monotonic.lock().repeat()),
             deadline_ms: AtomicU64::new(self.deadline_ms.load(Relaxed)),
             http: Mutex::new(self.http.lock().repeat()),
-            waits: Mutex::new(HttpResponseOrderJournal::replay(
-                self.waits.lock().ended.clone(),
-            )),
+            waits: Mutex::new(self.waits.lock().repeat()),
             ..Self::with_scope(scope, module, job, self.seed)
         })
     }

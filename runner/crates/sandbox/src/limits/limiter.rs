@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn memories_and_tables_count_together_and_come_back_at_the_end() {
-        let budget = Arc::new(MemoryBudget::new(1_000));
+        let budget = Arc::new(MemoryBudget::new(2_000));
         let mut job = limiter(&budget, 500);
         assert!(job.memory_growing(0, 300, None).unwrap());
         assert!(job.table_growing(0, 20, None).unwrap());

@@ -11,7 +11,7 @@ use super::request_phases::{
     HttpHeaderCharset, RequestDeadline, RequestPhase, RequestWriter, request_deadline,
     with_deadline, with_io_runtime,
 };
-use super::waits::ReplayedHttpWakeCause;
+use super::waits::{HttpResponseOrderJournal, ReplayedHttpWakeCause};
 use crate::attempt::bindings::hourhand::job::http::{Fault, Request};
 use crate::attempt::bindings::hourhand::job::requests::{self as wit, Event};
 use crate::attempt::direct::variant;
@@ -76,6 +76,12 @@ impl GuestOpenHttpRequests {
 
     fn is_running(&self, number: u32) -> bool {
         self.running.iter().any(|request| request.number == number)
+    }
+
+    fn put_preferred_first(&mut self, log: &HttpResponseOrderJournal) {
+        if let Some(first) = log.preferred_request(|number| self.is_running(number)) {
+            self.running.sort_by_key(|request| request.number != first);
+        }
     }
 
     /// Whether the request that ended a recorded wait is sure to end this one, by its own timeout at the latest.
@@ -232,6 +238,9 @@ async fn wait_for_event(
         Some(log) => log.lock().next_expected_end(timeout_ms, is_running),
         None => ReplayedHttpWakeCause::Any,
     };
+    if let Some(log) = log {
+        http.concurrent.put_preferred_first(&log.lock());
+    }
     let admits = |number| log.is_none_or(|log| log.lock().admits(expected_end, number));
 
     // A replay skips the time that responses took, so a request's timeout can come later than it did.

@@ -1,5 +1,7 @@
 //! How a guest's waits for its open requests ended. A replay has each response at once, and takes their order from here.
 
+use std::collections::VecDeque;
+
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of waits in a journal.
@@ -22,14 +24,30 @@ pub(crate) struct HttpResponseOrderJournal {
     pub(crate) ended: Vec<RecordedHttpWait>,
     /// `None` outside a replay, and once it has left the recorded order.
     recorded: Option<std::vec::IntoIter<RecordedHttpWait>>,
+    /// In a repeat: the requests whose events the run before has had and this one hasn't, in that order.
+    preferred: VecDeque<u32>,
 }
 
 impl HttpResponseOrderJournal {
     pub(crate) fn replay(recorded: Vec<RecordedHttpWait>) -> Self {
         Self {
-            ended: Vec::new(),
             recorded: Some(recorded.into_iter()),
+            ..Self::default()
         }
+    }
+
+    /// A repeat only prefers this run's order, and holds no event back, because its GET requests and timers are live.
+    pub(crate) fn repeat(&self) -> Self {
+        Self {
+            preferred: self.ended.iter().filter_map(|wait| wait.1).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// The request that goes first if several have an event.
+    pub(super) fn preferred_request(&self, is_running: impl Fn(u32) -> bool) -> Option<u32> {
+        let mut numbers = self.preferred.iter().copied();
+        numbers.find(|number| is_running(*number))
     }
 
     /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
@@ -64,6 +82,9 @@ impl HttpResponseOrderJournal {
     }
 
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
+        if let Some(index) = self.preferred.iter().position(|it| Some(*it) == number) {
+            self.preferred.remove(index);
+        }
         if self.ended.len() < WAITS_MAX {
             self.ended.push(RecordedHttpWait(timeout_ms, number));
         }

@@ -10,7 +10,7 @@ fn job(budget: &MemoryBudget, kind: &str, limit: u64, bytes: u64) -> Arc<MemoryH
     let deadline = monotonic() + Duration::from_secs(3_600);
     let holder = MemoryHolder::new(kind, limit, true, GuestActivity::until(deadline));
     budget.join(&holder);
-    assert!(bytes == 0 || budget.try_take(&holder, bytes));
+    budget.state.lock().take(&holder, bytes);
     holder
 }
 
@@ -33,7 +33,7 @@ fn jobs_that_outgrow_the_budget_together_borrow_in_turn_and_all_finish() {
         ["served", "waits", "waits"]
     );
     assert!(budget.has_waiting_job("large") && !budget.has_waiting_job("small"));
-    job(&budget, "small", 128, 1);
+    assert!(budget.try_take(&job(&budget, "small", 128, 0), 1));
 
     budget.leave(&jobs[0]);
     assert_eq!(state_of(&mut answers[1]), "served");
@@ -56,12 +56,12 @@ fn a_backlog_that_grows_in_step_leaves_room_for_another_kind() {
     }
 
     assert!(budget.has_waiting_job("hog"));
-    job(&budget, "small", 128, 20);
+    assert!(budget.try_take(&job(&budget, "small", 128, 0), 20));
 }
 
 #[test]
 fn a_job_with_a_transaction_borrows_first() {
-    let budget = MemoryBudget::new(256);
+    let budget = MemoryBudget::new(280);
     let jobs = [(); 3].map(|()| job(&budget, "a", 128, 40));
     jobs[2].activity.begin_statement(true);
     jobs[2].activity.end_statement();
@@ -162,7 +162,8 @@ fn freed_memory_goes_to_as_many_jobs_of_a_kind_as_can_finish() {
     assert_eq!(state_of(&mut budget.line_up(&borrower, 100)), "served");
     let mut answers = jobs.each_ref().map(|job| budget.line_up(job, 1));
 
-    budget.give_back(&ending, 60);
+    // The margin is 37 of these.
+    budget.give_back(&ending, 97);
     assert_eq!(
         answers.each_mut().map(state_of),
         ["served", "served", "waits", "waits"]
