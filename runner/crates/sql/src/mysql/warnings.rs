@@ -31,9 +31,12 @@ fn wrong_value_message(code: &str) -> Option<String> {
     Some(format!("{message} (code {code})"))
 }
 
-/// The server compares text with a number by converting the text, and most text becomes 0.
-fn equals_any_text(parameter: &SqlValue) -> bool {
-    matches!(parameter, SqlValue::Integer(0) | SqlValue::Boolean(false))
+/// The server compares text with a number by converting the text: `7a` becomes 7, and most text 0.
+fn is_number(parameter: &SqlValue) -> bool {
+    matches!(
+        parameter,
+        SqlValue::Integer(_) | SqlValue::Boolean(_) | SqlValue::Real(_) | SqlValue::Decimal(_)
+    )
 }
 
 /// In strict mode, the server raises the warning of a comparison as an error if the statement writes.
@@ -51,7 +54,7 @@ pub(super) fn classify_coercion(error: SqlDriverError, query: DriverQuery<'_>) -
 impl MysqlConnection {
     /// Reads the warnings at once if a parameter may have chosen the wrong rows, so that the handler doesn't act on them.
     /// Those of an insert can wait until the commit, which keeps `ROW_COUNT()` after `INSERT IGNORE`, unless it may have
-    /// selected all rows.
+    /// selected rows by a number.
     pub(super) async fn check_coercion(
         &mut self,
         statement: Statement<'_>,
@@ -61,9 +64,9 @@ impl MysqlConnection {
             return Ok(());
         };
 
-        let selects_by_zero = statement.has_word(SqlDialect::Mysql, "select")
-            && unread.parameters.iter().any(equals_any_text);
-        if selects_by_zero || !statement.starts_with(SqlDialect::Mysql, "insert replace") {
+        let selects_by_number = statement.has_word(SqlDialect::Mysql, "select")
+            && unread.parameters.iter().any(is_number);
+        if selects_by_number || !statement.starts_with(SqlDialect::Mysql, "insert replace") {
             self.read_warnings("").await?;
             self.session.clobbered_function = Some("row_count");
         }

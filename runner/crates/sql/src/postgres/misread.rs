@@ -10,6 +10,8 @@ const TIMESTAMP: Oid = 1114;
 const TIMESTAMP_ARRAY: Oid = 1115;
 /// Longer text is no time.
 const TIME_BYTES_MAX: usize = 100;
+const MONTHS_AND_DAYS: &str = "january february march april may june july august september october november december \
+    monday tuesday wednesday thursday friday saturday sunday";
 
 /// Text that a placeholder of one type misreads.
 #[derive(Clone, Copy)]
@@ -83,20 +85,27 @@ fn zone_after_time_of_day(text: &str) -> Option<&str> {
         return None;
     }
 
+    let (_, after_hours) = text.split_once(':')?;
+    let after_time =
+        after_hours.trim_start_matches(|c: char| c.is_ascii_digit() || ":.".contains(c));
+    after_time.split([' ', ',']).find(|word| is_zone(word))
+}
+
+fn is_zone(word: &str) -> bool {
+    let word = word.to_lowercase();
+    let is_month_or_day = MONTHS_AND_DAYS
+        .split(' ')
+        .any(|name| name.starts_with(&word));
+
     // Words of two letters are AM, PM or an era.
-    let is_zone = |word: &&str| {
-        word.starts_with(['+', '-']) || word.len() > 2 && word.starts_with(char::is_alphabetic)
-    };
-    text.split(' ')
-        .skip_while(|word| !word.contains(':'))
-        .skip(1)
-        .find(is_zone)
+    let is_name = word.len() > 2 && word.starts_with(char::is_alphabetic) && !is_month_or_day;
+    is_name || word == "z" || word.starts_with(['+', '-'])
 }
 
 /// Whether a zone is `UTC`, `Etc/UTC`, `GMT+0000`, `+00:00` or the like.
 fn is_utc(zone: &str) -> bool {
     let name = zone.trim_end_matches(['+', '-', '0', ':']).to_lowercase();
-    ["", "utc", "gmt"].contains(&name.trim_start_matches("etc/"))
+    ["", "z", "utc", "gmt"].contains(&name.trim_start_matches("etc/"))
 }
 
 /// Whether [`check`] can fail, so that a commit must wait for it.
@@ -152,6 +161,9 @@ mod tests {
             ("Jan 2 2026 10:00 AM PST", TIMESTAMP, false, true),
             ("Fri Jan 02 2026 10:00:00 GMT+0000", TIMESTAMP, false, false),
             ("2026-01-02 10:00:00 Etc/UTC", TIMESTAMP, false, false),
+            ("2026/01/02 10:00:00+08:00", TIMESTAMP, false, true),
+            ("Jan 2 2026 10:00:00Z", TIMESTAMP, true, true),
+            ("10:00 AM January 2, 2026", TIMESTAMP, true, false),
             ("2026-01-02 10:00 PM", TIMESTAMP, true, false),
         ] {
             let parameters = [SqlValue::Text(text.to_owned())];
