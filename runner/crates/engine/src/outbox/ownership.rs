@@ -152,15 +152,11 @@ impl OutboxOwnership {
             let is_same_file = has_same_identity && recorded_file.inode == file.inode;
             return is_same_file && sent_rows == SentRowsInStore::All;
         }
-        // A file that was restored in its place.
-        if has_same_identity {
-            return true;
-        }
 
-        // Only the identity differs. Either this store was emptied, or a second server with this address has taken the
-        // table. Two such stores would resend each other's rows forever.
+        // Either this store was emptied or restored, or a second one with this address has taken the table. Two such
+        // stores would resend each other's rows forever.
         let is_unchanged = self.last_owned_as.as_ref() == Some(this);
-        !is_unchanged && self.policy == WhenToDrainOutboxTables::IfOwner
+        !is_unchanged && (has_same_identity || self.policy == WhenToDrainOutboxTables::IfOwner)
     }
 }
 
@@ -325,6 +321,7 @@ mod tests {
 
         ownership.record_turn(&this);
         assert!(!ownership.may_become_owner(&this, Some(&twin), OnlyOlder));
+        assert!(!ownership.may_become_owner(&this, Some(&copy_on("a")), OnlyOlder));
 
         let emptied = owner("new", "here", "a");
         assert!(ownership.may_become_owner(&emptied, Some(&this), NoMark));
