@@ -365,7 +365,7 @@ fn serialisation_failure(stage: &Stage) {
     assert_eq!(stage.total(), total_before + 2);
 }
 
-/// The first chain is answered last, so it draws the second random number, also in a repeat.
+/// The chains draw their random numbers in the order of their answers, also in a repeat, where only the GET takes time.
 fn concurrent_requests(stage: &Stage) {
     let scene = Scene::new(stage, 1, HAS_STATE, "");
     let _runner = scene.here.runner(&[]);
@@ -377,7 +377,7 @@ fn concurrent_requests(stage: &Stage) {
     ]);
 
     let jobs = scene.run(vec![acts; 2]);
-    scene.assert_ends(&jobs, &[("completed", 1); 2], 8);
+    scene.assert_ends(&jobs, &[("completed", 1); 2], 10);
 }
 
 fn left_out_request(stage: &Stage) {

@@ -27,11 +27,11 @@ handler("acts", async (acts: [string, string][], job) => {
       await job.sql("shop").execute`set transaction isolation level serializable`;
       await job.sql("shop").query`select count(total) from orders`;
     } else if (act === "post_chains") {
-      const chain = async (path: string) => {
-        await (await fetch(argument + path, { method: "POST" })).text();
+      const chain = async ([method, path]: string[]) => {
+        await (await fetch(argument + path, { method })).text();
         await (await fetch(argument, { method: "POST", body: path + crypto.randomUUID() })).text();
       };
-      await Promise.all(["/brief", "/"].map(chain));
+      await Promise.all([["POST", "/slow"], ["GET", "/brief"], ["POST", "/"]].map(chain));
     } else if (act === "disconnect") {
       await job.sql("shop").execute`select pg_terminate_backend(pg_backend_pid())`;
     } else if (act === "grow") {

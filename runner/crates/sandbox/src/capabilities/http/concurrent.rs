@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::request_phases::{
     HttpHeaderCharset, RequestDeadline, RequestPhase, RequestWriter, request_deadline,
@@ -78,12 +79,6 @@ impl GuestOpenHttpRequests {
         self.running.iter().any(|request| request.number == number)
     }
 
-    fn put_preferred_first(&mut self, log: &HttpResponseOrderJournal) {
-        if let Some(first) = log.preferred_request(|number| self.is_running(number)) {
-            self.running.sort_by_key(|request| request.number != first);
-        }
-    }
-
     /// Whether the request that ended a recorded wait is sure to end this one, by its own timeout at the latest.
     fn is_sure_to_end(&self, expected_end: ReplayedHttpWakeCause) -> bool {
         let mut with_deadline = self
@@ -91,6 +86,23 @@ impl GuestOpenHttpRequests {
             .iter()
             .filter(|request| request.deadline.is_some());
         with_deadline.any(|request| expected_end == ReplayedHttpWakeCause::Request(request.number))
+    }
+
+    /// The next event that `admits` accepts. A repeat gets the events in the order of the run before it.
+    async fn next_event(
+        &mut self,
+        log: Option<&Mutex<HttpResponseOrderJournal>>,
+        admits: impl Fn(u32) -> bool + Copy,
+    ) -> (u32, Event) {
+        let awaited = log.and_then(|log| log.lock().awaited_request(|it| self.is_running(it)));
+        if let Some((log, (awaited, until))) = log.zip(awaited) {
+            let in_order = poll_fn(|cx| self.poll_next_event(|number| number == awaited, cx));
+            match tokio::time::timeout_at(until.into(), in_order).await {
+                Ok(event) => return event,
+                Err(_) => log.lock().abandon_repeated_order(),
+            }
+        }
+        poll_fn(|cx| self.poll_next_event(admits, cx)).await
     }
 
     /// Polls for the next event, and returns it with its request's number. An event of a request that
@@ -238,9 +250,6 @@ async fn wait_for_event(
         Some(log) => log.lock().next_expected_end(timeout_ms, is_running),
         None => ReplayedHttpWakeCause::Any,
     };
-    if let Some(log) = log {
-        http.concurrent.put_preferred_first(&log.lock());
-    }
     let admits = |number| log.is_none_or(|log| log.lock().admits(expected_end, number));
 
     // A replay skips the time that responses took, so a request's timeout can come later than it did.
@@ -256,7 +265,7 @@ async fn wait_for_event(
     let event = pin!(async {
         tokio::select! {
             biased;
-            event = poll_fn(|cx| http.concurrent.poll_next_event(admits, cx)) => Some(event),
+            event = http.concurrent.next_event(log, admits) => Some(event),
             () = timeout => None,
         }
     });

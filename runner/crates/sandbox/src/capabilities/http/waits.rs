@@ -1,11 +1,15 @@
 //! How a guest's waits for its open requests ended. A replay has each response at once, and takes their order from here.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of waits in a journal.
 const WAITS_MAX: usize = 20_000;
+/// How long a repeat holds events back for one that came earlier. Its GET requests are live, and may not answer as before.
+const REPEAT_HOLD_MAX: Duration = Duration::from_secs(5);
 
 /// The timeout of a wait in milliseconds, and the number of the request that ended it, if one did.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -25,7 +29,8 @@ pub(crate) struct HttpResponseOrderJournal {
     /// `None` outside a replay, and once it has left the recorded order.
     recorded: Option<std::vec::IntoIter<RecordedHttpWait>>,
     /// In a repeat: the requests whose events the run before has had and this one hasn't, in that order.
-    preferred: VecDeque<u32>,
+    to_repeat: VecDeque<u32>,
+    awaited_since: Option<Monotonic>,
 }
 
 impl HttpResponseOrderJournal {
@@ -36,18 +41,27 @@ impl HttpResponseOrderJournal {
         }
     }
 
-    /// A repeat only prefers this run's order, and holds no event back, because its GET requests and timers are live.
     pub(crate) fn repeat(&self) -> Self {
         Self {
-            preferred: self.ended.iter().filter_map(|wait| wait.1).collect(),
+            to_repeat: self.ended.iter().filter_map(|wait| wait.1).collect(),
             ..Self::default()
         }
     }
 
-    /// The request that goes first if several have an event.
-    pub(super) fn preferred_request(&self, is_running: impl Fn(u32) -> bool) -> Option<u32> {
-        let mut numbers = self.preferred.iter().copied();
-        numbers.find(|number| is_running(*number))
+    /// In a repeat: the request whose event is next, and until when the other requests wait for it.
+    pub(super) fn awaited_request(
+        &mut self,
+        is_running: impl Fn(u32) -> bool,
+    ) -> Option<(u32, Monotonic)> {
+        let mut numbers = self.to_repeat.iter().copied();
+        let number = numbers.find(|number| is_running(*number))?;
+
+        let since = *self.awaited_since.get_or_insert_with(monotonic);
+        Some((number, since + REPEAT_HOLD_MAX))
+    }
+
+    pub(super) fn abandon_repeated_order(&mut self) {
+        self.to_repeat.clear();
     }
 
     /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
@@ -82,8 +96,9 @@ impl HttpResponseOrderJournal {
     }
 
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
-        if let Some(index) = self.preferred.iter().position(|it| Some(*it) == number) {
-            self.preferred.remove(index);
+        if let Some(index) = self.to_repeat.iter().position(|it| Some(*it) == number) {
+            self.to_repeat.remove(index);
+            self.awaited_since = None;
         }
         if self.ended.len() < WAITS_MAX {
             self.ended.push(RecordedHttpWait(timeout_ms, number));
