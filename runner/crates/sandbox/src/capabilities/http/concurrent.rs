@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use hourhand_core::clock::monotonic;
 use parking_lot::Mutex;
 
 use super::request_phases::{
@@ -93,13 +94,22 @@ impl GuestOpenHttpRequests {
         &mut self,
         log: Option<&Mutex<HttpResponseOrderJournal>>,
         admits: impl Fn(u32) -> bool + Copy,
+        timeout_ns: Option<u64>,
     ) -> (u32, Event) {
-        let awaited = log.and_then(|log| log.lock().awaited_request(|it| self.is_running(it)));
-        if let Some((log, (awaited, until))) = log.zip(awaited) {
+        // The guest's timer may abort a request, so a response that is held back must come well before it.
+        let latest = timeout_ns.map(|ns| monotonic() + Duration::from_nanos(ns / 2));
+
+        while let Some(log) = log {
+            let awaited = log.lock().awaited_request(|it| self.is_running(it));
+            let Some((awaited, until)) = awaited else {
+                break;
+            };
+
+            let until = latest.unwrap_or(until).min(until);
             let in_order = poll_fn(|cx| self.poll_next_event(|number| number == awaited, cx));
             match tokio::time::timeout_at(until.into(), in_order).await {
                 Ok(event) => return event,
-                Err(_) => log.lock().abandon_repeated_order(),
+                Err(_) => log.lock().stop_awaiting(awaited),
             }
         }
         poll_fn(|cx| self.poll_next_event(admits, cx)).await
@@ -265,7 +275,7 @@ async fn wait_for_event(
     let event = pin!(async {
         tokio::select! {
             biased;
-            event = http.concurrent.next_event(log, admits) => Some(event),
+            event = http.concurrent.next_event(log, admits, timeout_ns) => Some(event),
             () = timeout => None,
         }
     });

@@ -30,7 +30,8 @@ pub(crate) struct HttpResponseOrderJournal {
     recorded: Option<std::vec::IntoIter<RecordedHttpWait>>,
     /// In a repeat: the requests whose events the run before has had and this one hasn't, in that order.
     to_repeat: VecDeque<u32>,
-    awaited_since: Option<Monotonic>,
+    /// The first of them that is running, and since when it is awaited.
+    awaited: Option<(u32, Monotonic)>,
 }
 
 impl HttpResponseOrderJournal {
@@ -56,12 +57,13 @@ impl HttpResponseOrderJournal {
         let mut numbers = self.to_repeat.iter().copied();
         let number = numbers.find(|number| is_running(*number))?;
 
-        let since = *self.awaited_since.get_or_insert_with(monotonic);
+        self.awaited.take_if(|(earlier, _)| *earlier != number);
+        let (_, since) = *self.awaited.get_or_insert_with(|| (number, monotonic()));
         Some((number, since + REPEAT_HOLD_MAX))
     }
 
-    pub(super) fn abandon_repeated_order(&mut self) {
-        self.to_repeat.clear();
+    pub(super) fn stop_awaiting(&mut self, number: u32) {
+        self.to_repeat.retain(|it| *it != number);
     }
 
     /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
@@ -98,7 +100,7 @@ impl HttpResponseOrderJournal {
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
         if let Some(index) = self.to_repeat.iter().position(|it| Some(*it) == number) {
             self.to_repeat.remove(index);
-            self.awaited_since = None;
+            self.awaited = None;
         }
         if self.ended.len() < WAITS_MAX {
             self.ended.push(RecordedHttpWait(timeout_ms, number));
