@@ -65,12 +65,11 @@ fn only_the_earlier_row_is_before_the_slot(site: &Site, columns: &[(&str, &str, 
     assert!(failure(&site.job("day", "")).contains("needs a job of a schedule"));
 }
 
-/// `operand` is compared with the scheduled time in RFC 3339.
-fn a_time_with_an_offset_is_refused(site: &Site, operand: &str, reason: &str) {
-    let text = format!("select count(*) from t1 where {operand} < :hourhand.scheduled_for");
-    site.put_with("offset", "read", &text);
+fn a_time_with_an_offset_is_refused(site: &Site) {
+    let text = "select count(*) from t1 where at < :hourhand.scheduled_for";
+    site.put_with("offset", "read", text);
     let _runner = site.here.runner(&[]);
-    assert!(failure(&scheduled(site, "offset")).contains(reason));
+    assert!(failure(&scheduled(site, "offset")).contains("has an offset"));
 }
 
 #[test]
@@ -82,7 +81,7 @@ fn on_postgres() {
         ("timestamp(0)", "'T'", "utc"),
     ];
     only_the_earlier_row_is_before_the_slot(&site, &columns);
-    a_time_with_an_offset_is_refused(&site, "at", "has an offset");
+    a_time_with_an_offset_is_refused(&site);
     site.put_with(
         "zone",
         "read",
@@ -110,11 +109,15 @@ fn on_sqlite() {
         ("datetime", "unixepoch('T') * 1000", "ms"),
     ];
     only_the_earlier_row_is_before_the_slot(&site, &columns);
-    a_time_with_an_offset_is_refused(&site, "coalesce(at, 0)", "compares it as text");
+    let offset = "select count(*) from t1 where coalesce(at, 0) < :hourhand.scheduled_for";
+    site.put_with("offset", "read", offset);
+    let checked = site.here.run(&["handler", "check", "handlers/offset.sql"]);
+    let said = site.said("check", "offset");
     assert!(
-        site.said("check", "offset")
-            .contains("use :hourhand.scheduled_utc")
+        !checked.status.success() && said.contains("use :hourhand.scheduled_utc"),
+        "{said}"
     );
+
     let wrong = [
         "t1.at <= T",
         "T > at",

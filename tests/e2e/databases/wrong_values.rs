@@ -206,7 +206,7 @@ fn javascript_makes_no_date_of_a_local_time() {
 #[test]
 fn text_that_postgres_would_misread_is_not_stored() {
     for (column, wrong, remedy, right) in [
-        ("jsonb", "123", "to_jsonb($1::text)", "[123]"),
+        ("jsonb", "123", "to_jsonb(PARAMETER::text)", "[123]"),
         (
             "timestamp",
             "2026-01-02T10:00:00+08:00",

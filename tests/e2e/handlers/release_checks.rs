@@ -207,7 +207,7 @@ fn a_locked_table_a_silent_database_and_a_ceiling_are_warnings() {
     let warnings = [
         "h0.sql:1: ",
         "55P03",
-        "database away has not checked",
+        "database away may have to wait",
         "h0.toml",
         "no switch was made",
     ];

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::{SENT, WAITING, enqueue, order};
 use crate::databases::shop::{Shop, on_pairs};
 use crate::databases::waiting::shows;
+use crate::web::actions::actions;
 use hourhand_harness::hourhand::Runner;
 use hourhand_harness::output::check;
 use hourhand_harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
@@ -146,6 +147,7 @@ fn a_store_at_a_new_address_and_a_copy_take_the_table_without_a_resend() {
     runner = shop.runner();
     runner.logs("belongs to another store");
     assert_eq!(shop.here.json(&["outbox", "take"])["resent"], 0);
+    assert!(actions(&shop.here, "@").contains_key("outbox table of database shop taken"));
     shop.send(&[enqueue(order("a"))]);
     runner.stop();
 

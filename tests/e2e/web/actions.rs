@@ -52,7 +52,7 @@ const COMMANDS: &[(&str, &str, u64)] = &[
 
 /// Commands whose events need more than a store, such as a runner or a database.
 const RECORDED_TOO: &str = "dead delete, deploy abort, deploy promote, deploy rollback, doctor, events ack, handler canary, \
-    handler pin, handler rollback, handler unpin, job wake, outbox delete, outbox retry, shards buckets, shards set";
+    handler pin, handler rollback, handler unpin, job wake, outbox delete, outbox retry, outbox take, shards buckets, shards set";
 /// Commands that are no actions of operators on this store, besides each `list`, `show` and `check`.
 const NO_ACTIONS: &str = "alerts test, api, batch delete, bench, completions, cron next, dashboard, database schema, deploy key, \
     dev, enqueue, handler new, handler build, handler upgrade, handler run, handler snapshot, handler test, handler versions, init, job logs, job replay, \

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::StoreSettings;
 use hourhand_core::names::Name;
@@ -68,6 +69,10 @@ pub(super) async fn run(
             ),
         });
     };
+
+    if owner.is_some() {
+        actions::report(format!("outbox table of database {database} taken"));
+    }
 
     let text = match &owner {
         Some(owner) => format!(
