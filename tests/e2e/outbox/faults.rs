@@ -151,6 +151,8 @@ fn a_frozen_drainer_blocks_no_writer_and_is_replaced() {
         proxy.hold(false, false);
         frozen.signal(libc::SIGCONT);
         frozen.stop();
+        // The proxy is another address, so the table belongs to whichever runner has finished its batch first.
+        shop.here.ok(&["outbox", "take"]);
         shop.drained();
         let jobs = shop.jobs();
         let found = [

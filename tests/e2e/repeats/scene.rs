@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 /// What the scenes of one module share.
 pub(super) struct Stage {
-    module: PathBuf,
+    module: Vec<u8>,
     store: StoreKind,
     database: Database,
 }
@@ -27,7 +27,7 @@ impl Stage {
         let database = database.start();
         database.sql("create table orders (id bigint primary key, total bigint); insert into orders values (7, 0), (8, 0);");
         Self {
-            module: module.to_owned(),
+            module: fs::read(module).expect("a module"),
             store,
             database,
         }
@@ -67,7 +67,7 @@ impl<'a> Scene<'a> {
             server.url("")
         );
         here.install_backdated("acts.toml", &manifest);
-        here.install_backdated("acts.wasm", fs::read(&stage.module).expect("a module"));
+        here.install_backdated("acts.wasm", &stage.module);
         Self {
             here,
             server,
@@ -78,10 +78,10 @@ impl<'a> Scene<'a> {
     }
 
     pub(super) fn add_candidate(&self) {
-        let module = fs::read(&self.stage.module).expect("a module");
         self.here
             .install_backdated("acts.next.toml", format!("weight = 2\n{}", self.manifest));
-        self.here.install_backdated("acts.next.wasm", module);
+        self.here
+            .install_backdated("acts.next.wasm", &self.stage.module);
     }
 
     /// Returns when the runner gives all jobs to the candidate.
