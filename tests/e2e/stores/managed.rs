@@ -402,7 +402,7 @@ fn words_of_scripts(directory: &Path, words: &mut BTreeSet<String>) {
 fn the_doctor_checks_the_permission_for_exactly_the_commands_that_the_store_uses() {
     // The handshake, scripts themselves, facts that the doctor can do without, the clean-up of `hourhand bench`, and
     // an error code.
-    const OTHERS: &str = "auth client cluster select ping eval evalsha acl config dbsize info slowlog unlink readonly";
+    const OTHERS: &str = "auth client cluster select ping exists eval evalsha acl config dbsize info slowlog unlink readonly";
     let mut used = BTreeSet::new();
     words_of_scripts(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("../lua"),

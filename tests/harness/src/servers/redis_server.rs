@@ -179,7 +179,9 @@ impl RedisServer {
     }
 
     fn is_in_cluster(&self) -> bool {
-        self.args.iter().any(|arg| arg == "--cluster-enabled")
+        self.args
+            .windows(2)
+            .any(|pair| pair == ["--cluster-enabled", "yes"])
     }
 
     /// Sends a command, which must succeed.
