@@ -391,10 +391,7 @@ fn left_out_request(stage: &Stage) {
 
     let jobs = scene.run(vec![acts; 2]);
     scene.assert_ends(&jobs, &[("completed", 1); 2], 2);
-    let warned = jobs.iter().filter(|job| {
-        job.to_string()
-            .contains("a POST was sent before a conflict")
-    });
+    let warned = jobs.iter().filter(|job| job["warnings"] == 1);
     assert_eq!(warned.count(), 1, "{jobs:#?}");
 }
 
