@@ -144,6 +144,8 @@ fn a_frozen_drainer_blocks_no_writer_and_is_replaced() {
         let _second = shop.runner();
         // A file has no server that could take the lock from a frozen process.
         if kind != Sqlite {
+            // The frozen runner may have recorded the proxy's address as the owner.
+            shop.here.ok(&["outbox", "take"]);
             shop.drained();
         }
 
