@@ -23,8 +23,8 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 /// A slow statement looks the same. So a job that has sent a request is ended only after this time, or when half of the
 /// borrower's time is used up.
 const SURELY_BLOCKED_AFTER: Duration = Duration::from_secs(30);
-/// The margin is one of so many parts of the memory outside the reserve.
-const MARGIN_PARTS: u64 = 8;
+/// The margin is the memory outside the reserve, divided by this number.
+const MARGIN_DIVISOR: u64 = 8;
 /// How often the waiting jobs are checked, also for room that was promised to a job which has not grown.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -258,7 +258,7 @@ impl MemoryBudget {
 
     fn margin(&self, state: &BudgetState) -> u64 {
         if self.may_wait {
-            self.shared_cap(state) / MARGIN_PARTS
+            self.shared_cap(state) / MARGIN_DIVISOR
         } else {
             0
         }
