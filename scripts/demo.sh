@@ -24,6 +24,9 @@ finish() {
     trap '' INT TERM HUP
     [ -z "$runner" ] || kill "$runner" 2>/dev/null || true
     [ -z "$runner" ] || wait "$runner" 2>/dev/null || true
+    jobs -p >"$dir/waiting"
+    xargs kill -KILL <"$dir/waiting" 2>/dev/null || true
+    wait
     rm -rf "$dir"
 }
 trap finish EXIT
@@ -46,6 +49,14 @@ hourhand() { "$bin" "$@"; }
 run() {
     printf '$ %s\n' "$1"
     eval "$1"
+}
+
+# Like `run`, for a command that waits for the runner. A shell handles Ctrl-C only after a command in the foreground has ended,
+# and one that is just starting can miss the signal.
+run_waiting() {
+    printf '$ %s\n' "$1"
+    eval "\"\$bin\" ${1#hourhand } &"
+    wait "$!"
 }
 
 fail() {
@@ -109,7 +120,7 @@ runner=$!
 wait_until "the runner serves" grep -qs "the runner serves" runner.log
 run "hourhand enqueue pay_timeout '{\"id\": 8}' --id order-8 --delay 30m"
 run 'hourhand job cancel order-8   # order 8 is paid in time'
-run "hourhand enqueue pay_timeout '{\"id\": 7}' --id order-7 --delay 2s --wait"
+run_waiting "hourhand enqueue pay_timeout '{\"id\": 7}' --id order-7 --delay 2s --wait"
 echo "\$ sqlite3 shop.db 'select id, state from orders'"
 sqlite3 -init /dev/null -batch -cmd '.timeout 5000' shop.db 'select id, state from orders'
 
@@ -117,7 +128,7 @@ say "2. Hot reload: a module is dropped in, and then replaced, while the runner 
 for version in greet_v1 greet_v2; do
     run "cp $version.wasm handlers/greet.wasm"
     wait_until "$version serves" serves greet "$version.wasm"
-    run "hourhand enqueue greet '\"Ada\"' --id $version --wait"
+    run_waiting "hourhand enqueue greet '\"Ada\"' --id $version --wait"
 done
 
 say "3. A handler that loops forever fails alone, at the timeout in its manifest."
@@ -125,7 +136,7 @@ run 'cp spin.toml spin.wasm handlers/'
 wait_until "spin serves" serves spin spin.wasm
 run 'hourhand enqueue spin --id endless --max-attempts 1'
 wait_until "the loop begins" has_left endless scheduled,ready
-run "hourhand enqueue greet '\"Grace\"' --id meanwhile --wait"
+run_waiting "hourhand enqueue greet '\"Grace\"' --id meanwhile --wait"
 wait_until "the loop is stopped" has_left endless running
 run "hourhand job show endless | grep -E '^(state|error) '"
 

@@ -4,11 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use tempfile::TempDir;
 
-use hourhand_core::clock::monotonic;
 use hourhand_harness::guests::guest;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::waiting::eventually;
@@ -177,16 +175,6 @@ fn ctrl_c_ends_all_of_the_demo() {
         let mut demo = Demo::start(binary());
         demo.shows("--id order-7");
         demo.interrupt(everybody);
-
-        // A command that the shell is just starting can miss the signal, and would wait for the stopped runner.
-        let again_at = monotonic() + Duration::from_secs(10);
-        eventually("the demo ends, or it is time for a second Ctrl-C", || {
-            let has_ended = demo.child.try_wait().expect("wait").is_some();
-            (has_ended || monotonic() > again_at).then_some(())
-        });
-        if demo.child.try_wait().expect("wait").is_none() {
-            demo.interrupt(everybody);
-        }
         assert_eq!(demo.end(), Some(130), "{}", demo.shown());
     }
 }
