@@ -45,8 +45,7 @@ async fn answer_with_job(
 
     let out = job_json(&view, caller)
         .with_wait_reasons(&waits)
-        .with_steps(&steps)
-        .with_cpu_usage(&view);
+        .with_steps(&steps);
     BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
