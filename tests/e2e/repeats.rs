@@ -6,6 +6,7 @@ mod scene;
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use hourhand_harness::guests::guest;
 use hourhand_harness::inputs::languages::build;
@@ -19,9 +20,10 @@ use crate::databases::shop::events;
 
 type Cause = fn(&Stage);
 
-const CAUSES: [(&str, Cause); 13] = [
+const CAUSES: [(&str, Cause); 14] = [
     ("a retry", retry),
     ("a stop", stop),
+    ("an outage of the store", store_outage),
     ("a lost connection", lost_connection),
     ("a conflict in state", conflict),
     ("a request that changes after a conflict", changed_request),
@@ -45,6 +47,7 @@ fn in_typescript() {
     let stage = build_and_try("acts.ts", include_str!("repeats/acts.ts"));
     concurrent_requests(&stage);
     left_out_request(&stage);
+    request_with_timer(&stage);
 }
 
 #[test]
@@ -53,10 +56,12 @@ fn in_python() {
 }
 
 #[test]
-fn conflicts_on_redis() {
+fn on_redis() {
     let stage = Stage::new(&guest("acts"), StoreKind::Redis, DatabaseKind::Sqlite);
     conflict(&stage);
     changed_request(&stage);
+    stop(&stage);
+    store_outage(&stage);
 }
 
 #[test]
@@ -293,6 +298,24 @@ fn stop(stage: &Stage) {
     scene.assert_ends(&jobs, &[("dead", 1), ("ready", 0)], 1);
 }
 
+/// A runner that has been cut off for a whole lease aborts the job's second request.
+fn store_outage(stage: &Stage) {
+    let scene = Scene::new(stage, 1, "", "");
+    let _runner = scene.here.runner(&["--lease", "2s"]);
+    let acts = json!([
+        ["post", scene.url("/")],
+        ["get", scene.url("/meet/never/2")]
+    ]);
+    let id = scene.enqueue([acts]).remove(0);
+
+    scene.server.wait_for_requests(1);
+    let job = eventually("the outage ends the attempt", || {
+        scene.store.block(Duration::from_secs(3));
+        Some(scene.here.job(&id)).filter(|job| job["state"] != "running")
+    });
+    scene.assert_ends(&[job], &[("dead", 1)], 1);
+}
+
 fn lost_connection(stage: &Stage) {
     let scene = Scene::new(stage, 2, WRITES, "");
     let _runner = scene.here.runner(&[]);
@@ -395,6 +418,26 @@ fn left_out_request(stage: &Stage) {
     assert_eq!(warned.count(), 1, "{jobs:#?}");
 }
 
+/// In the repeat, the GET that came first is slow. The POST's response must not wait for it beyond the POST's own timeout.
+fn request_with_timer(stage: &Stage) {
+    let scene = Scene::new(stage, 1, HAS_STATE, "");
+    let _runner = scene.here.runner(&[]);
+    let both = scene.url("/meet/both/2");
+    let ids = scene.enqueue([json!([
+        ["read_count", ""],
+        ["post_with_timer", scene.url("")],
+        ["get", both],
+        ["write_count", ""]
+    ])]);
+
+    scene.server.wait_for_requests(2);
+    scene.here.ok(&["state", "set", "acts", "count", "5"]);
+    scene.meet("/meet/both/2");
+
+    let job = scene.ended(&ids[0]);
+    scene.assert_ends(&[job], &[("completed", 1)], 1);
+}
+
 fn slow_server(stage: &Stage) {
     let scene = Scene::new(stage, 1, WRITES, SHORT_IDLE_TIMEOUT);
     let _runner = scene.here.runner(&[]);
@@ -457,19 +500,32 @@ fn memory_against_connections(stage: &Stage) {
 }
 
 fn budgets(stage: &Stage) {
-    for budget in [
-        "allow.http_limits.requests = 1",
-        "allow.http_limits.received = '1B'",
-        "memory = '64MiB'",
+    // Each budget, and what exceeds it when it is done twice. `None` stands for the server's URL.
+    for (budget, act, argument) in [
+        ("allow.http_limits.requests = 1", "get", None),
+        ("allow.http_limits.received = '1B'", "get", None),
+        ("allow.http_limits.sent = '1KiB'", "post_large", None),
+        ("memory = '64MiB'", "grow", Some("44")),
+        ("output = '1KiB'", "return_large", Some("")),
+        (
+            "allow.enqueue = { kinds = ['other'], jobs = 1 }",
+            "enqueue",
+            Some("other"),
+        ),
+        (
+            "allow.state = { bucket = 'small', bytes = '1KiB' }",
+            "write_large",
+            Some(""),
+        ),
+        (WRITES, "select", Some("10001")),
     ] {
+        println!("  {budget}");
         let scene = Scene::new(stage, 3, budget, "");
         let _runner = scene.here.runner(&[]);
+        let url = scene.url("/");
+        let excess = json!([act, argument.unwrap_or(&url)]);
 
-        let jobs = scene.run([json!([
-            ["post", scene.url("/")],
-            ["get", scene.url("/")],
-            ["grow", "88"]
-        ])]);
+        let jobs = scene.run([json!([["post", url], excess, excess])]);
         scene.assert_ends(&jobs, &[("dead", 1)], 1);
     }
 }

@@ -6,9 +6,11 @@ import uuid
 
 from hourhand import Job, handler
 
+LARGE = "x" * 2_000
+
 
 @handler
-def acts(acts: list[list[str]], job: Job) -> None:
+def acts(acts: list[list[str]], job: Job) -> str | None:
     count = 0
     ballast = []
 
@@ -30,9 +32,20 @@ def acts(acts: list[list[str]], job: Job) -> None:
         elif act == "serialize":
             job.sql("shop").execute("set transaction isolation level serializable")
             job.sql("shop").query("select count(total) from orders")
+        elif act == "post_large":
+            job.http.post(argument, body=LARGE)
+        elif act == "write_large":
+            job.state.set("large", LARGE)
+        elif act == "return_large":
+            return LARGE
+        elif act == "enqueue":
+            job.enqueue(argument)
+        elif act == "select":
+            job.sql("shop").query("select generate_series(1, $1::int)", int(argument))
         elif act == "disconnect":
             job.sql("shop").execute("select pg_terminate_backend(pg_backend_pid())")
         elif act == "grow":
             ballast.append(bytearray(int(argument) << 20))
         else:
             raise ValueError(act)
+    return None

@@ -1,6 +1,8 @@
 // Does what its payload lists, like guest-examples/fixtures/acts.
 import { handler } from "hourhand";
 
+const LARGE = "x".repeat(2_000);
+
 handler("acts", async (acts: [string, string][], job) => {
   let count = 0;
   const ballast: ArrayBuffer[] = [];
@@ -32,6 +34,19 @@ handler("acts", async (acts: [string, string][], job) => {
         await (await fetch(argument, { method: "POST", body: path + crypto.randomUUID() })).text();
       };
       await Promise.all([["POST", "/slow"], ["GET", "/brief"], ["POST", "/"]].map(chain));
+    } else if (act === "post_with_timer") {
+      const post = fetch(`${argument}/brief`, { method: "POST", signal: AbortSignal.timeout(4_000) });
+      await Promise.all([fetch(`${argument}/tiring`), post]);
+    } else if (act === "post_large") {
+      await fetch(argument, { method: "POST", body: LARGE });
+    } else if (act === "write_large") {
+      job.state.set("large", LARGE);
+    } else if (act === "return_large") {
+      return LARGE;
+    } else if (act === "enqueue") {
+      job.enqueue(argument);
+    } else if (act === "select") {
+      await job.sql("shop").query`select generate_series(1, ${Number(argument)}::int)`;
     } else if (act === "disconnect") {
       await job.sql("shop").execute`select pg_terminate_backend(pg_backend_pid())`;
     } else if (act === "grow") {
@@ -40,4 +55,5 @@ handler("acts", async (acts: [string, string][], job) => {
       throw new Error(act);
     }
   }
+  return null;
 });

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
@@ -46,9 +47,9 @@ impl Stage {
 pub(super) struct Scene<'a> {
     pub(super) here: Hourhand,
     pub(super) server: MockHttpServer,
+    pub(super) store: TestStore,
     stage: &'a Stage,
     manifest: String,
-    _store: TestStore,
 }
 
 impl<'a> Scene<'a> {
@@ -71,9 +72,9 @@ impl<'a> Scene<'a> {
         Self {
             here,
             server,
+            store,
             stage,
             manifest,
-            _store: store,
         }
     }
 
@@ -141,25 +142,32 @@ impl<'a> Scene<'a> {
 
     /// Runs jobs side by side, and returns them when all have ended.
     pub(super) fn run(&self, payloads: impl IntoIterator<Item = Value>) -> Vec<Value> {
-        let ended = |id: &String| {
-            eventually("the job ends", || {
-                Some(self.here.job(id)).filter(|job| !job["finished_at"].is_null())
-            })
-        };
-        self.enqueue(payloads).iter().map(ended).collect()
+        let ids = self.enqueue(payloads);
+        ids.iter().map(|id| self.ended(id)).collect()
+    }
+
+    pub(super) fn ended(&self, id: &str) -> Value {
+        eventually("the job ends", || {
+            Some(self.here.job(id)).filter(|job| !job["finished_at"].is_null())
+        })
     }
 }
 
 /// `/meet/NAME/N` answers once it has had N requests. `/slow` takes longer than the short `idle_timeout`, and `/brief` a moment.
+/// `/tiring` answers its first request at once, and is slow from then on.
 fn start_server() -> MockHttpServer {
     let arrivals = Mutex::new(HashMap::<String, usize>::new());
     let arrived = Condvar::new();
+    let is_tired = AtomicBool::new(false);
 
     MockHttpServer::start(move |request| {
         let target = &request.target;
         match Vec::from_iter(target.split('/'))[..] {
             ["", "slow"] => std::thread::sleep(Duration::from_millis(3_200)),
             ["", "brief"] => std::thread::sleep(Duration::from_millis(300)),
+            ["", "tiring"] if is_tired.swap(true, Ordering::Relaxed) => {
+                std::thread::sleep(Duration::from_secs(5));
+            }
             ["", "meet", _, expected] => {
                 let expected: usize = expected.parse().expect("a number");
                 let mut arrivals = arrivals.lock().expect("no panic");
