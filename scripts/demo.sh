@@ -25,7 +25,9 @@ finish() {
     [ -z "$runner" ] || kill "$runner" 2>/dev/null || true
     [ -z "$runner" ] || wait "$runner" 2>/dev/null || true
     jobs -p >"$dir/waiting"
-    xargs kill -KILL <"$dir/waiting" 2>/dev/null || true
+    while read -r pid; do
+        kill -KILL "$pid" 2>/dev/null || true
+    done <"$dir/waiting"
     wait
     rm -rf "$dir"
 }
