@@ -388,7 +388,7 @@ fn serialisation_failure(stage: &Stage) {
     assert_eq!(stage.total(), total_before + 2);
 }
 
-/// The chains draw their random numbers in the order of their answers, also in a repeat, where only the GET takes time.
+/// The chains draw their random numbers in the order of their answers, also in a repeat, where only the GET and a timer take time.
 fn concurrent_requests(stage: &Stage) {
     let scene = Scene::new(stage, 1, HAS_STATE, "");
     let _runner = scene.here.runner(&[]);

@@ -33,7 +33,8 @@ handler("acts", async (acts: [string, string][], job) => {
         await (await fetch(argument + path, { method })).text();
         await (await fetch(argument, { method: "POST", body: path + crypto.randomUUID() })).text();
       };
-      await Promise.all([["POST", "/slow"], ["GET", "/brief"], ["POST", "/"]].map(chain));
+      const pause = new Promise((resolve) => setTimeout(resolve, 100));
+      await Promise.all([pause, ...[["POST", "/slow"], ["GET", "/brief"], ["POST", "/"]].map(chain)]);
     } else if (act === "post_with_timer") {
       const post = fetch(`${argument}/brief`, { method: "POST", signal: AbortSignal.timeout(4_000) });
       await Promise.all([fetch(`${argument}/tiring`), post]);

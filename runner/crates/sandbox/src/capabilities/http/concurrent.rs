@@ -96,16 +96,16 @@ impl GuestOpenHttpRequests {
         admits: impl Fn(u32) -> bool + Copy,
         timeout_ns: Option<u64>,
     ) -> (u32, Event) {
-        // The guest's timer may abort a request, so a response that is held back must come well before it.
-        let latest = timeout_ns.map(|ns| monotonic() + Duration::from_nanos(ns / 2));
+        let before_timer = timeout_ns.map(|ns| monotonic() + Duration::from_nanos(ns / 2));
 
         while let Some(log) = log {
-            let awaited = log.lock().awaited_request(|it| self.is_running(it));
+            let awaited = log
+                .lock()
+                .awaited_request(|it| self.is_running(it), before_timer);
             let Some((awaited, until)) = awaited else {
                 break;
             };
 
-            let until = latest.unwrap_or(until).min(until);
             let in_order = poll_fn(|cx| self.poll_next_event(|number| number == awaited, cx));
             match tokio::time::timeout_at(until.into(), in_order).await {
                 Ok(event) => return event,

@@ -28,8 +28,8 @@ pub(crate) struct HttpResponseOrderJournal {
     pub(crate) ended: Vec<RecordedHttpWait>,
     /// `None` outside a replay, and once it has left the recorded order.
     recorded: Option<std::vec::IntoIter<RecordedHttpWait>>,
-    /// In a repeat: the requests whose events the run before has had and this one hasn't, in that order.
-    to_repeat: VecDeque<u32>,
+    /// In a repeat: the requests whose events the run before has had and this one hasn't, in that order. `None` is a timer.
+    to_repeat: VecDeque<Option<u32>>,
     /// The first of them that is running, and since when it is awaited.
     awaited: Option<(u32, Monotonic)>,
 }
@@ -44,26 +44,38 @@ impl HttpResponseOrderJournal {
 
     pub(crate) fn repeat(&self) -> Self {
         Self {
-            to_repeat: self.ended.iter().filter_map(|wait| wait.1).collect(),
+            to_repeat: self.ended.iter().map(|wait| wait.1).collect(),
             ..Self::default()
         }
     }
 
-    /// In a repeat: the request whose event is next, and until when the other requests wait for it.
+    /// In a repeat: the request whose event is next, and until when the other requests wait for it. `before_timer` is a
+    /// moment well before the guest's next timer.
     pub(super) fn awaited_request(
         &mut self,
         is_running: impl Fn(u32) -> bool,
+        before_timer: Option<Monotonic>,
     ) -> Option<(u32, Monotonic)> {
-        let mut numbers = self.to_repeat.iter().copied();
-        let number = numbers.find(|number| is_running(*number))?;
+        let index = self
+            .to_repeat
+            .iter()
+            .position(|it| it.is_some_and(&is_running))?;
+        let number = self.to_repeat[index]?;
 
         self.awaited.take_if(|(earlier, _)| *earlier != number);
         let (_, since) = *self.awaited.get_or_insert_with(|| (number, monotonic()));
-        Some((number, since + REPEAT_HOLD_MAX))
+        let until = since + REPEAT_HOLD_MAX;
+
+        // A timer that has not come first in the run before may abort a request whose response is held back.
+        let has_timer_come_first = self.to_repeat.range(..index).any(Option::is_none);
+        match before_timer {
+            Some(before_timer) if !has_timer_come_first => Some((number, until.min(before_timer))),
+            _ => Some((number, until)),
+        }
     }
 
     pub(super) fn stop_awaiting(&mut self, number: u32) {
-        self.to_repeat.retain(|it| *it != number);
+        self.to_repeat.retain(|it| *it != Some(number));
     }
 
     /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
@@ -98,9 +110,9 @@ impl HttpResponseOrderJournal {
     }
 
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
-        if let Some(index) = self.to_repeat.iter().position(|it| Some(*it) == number) {
+        if let Some(index) = self.to_repeat.iter().position(|it| *it == number) {
             self.to_repeat.remove(index);
-            self.awaited = None;
+            self.awaited.take_if(|_| number.is_some());
         }
         if self.ended.len() < WAITS_MAX {
             self.ended.push(RecordedHttpWait(timeout_ms, number));
