@@ -36,7 +36,7 @@ local function new_batches(key_lines, pending, change, refresh)
       local batch = record_value(records[i + 1], 'hourhand.batch')
       local past = batch and redis.call('HGET', KEY.past, records[i])
       local copied = pending.moving_in[records[i]]
-      if batch and not string.find(past or '', '^[cdx]') and (copied and copied.is_member or not copied and not was_requeued(past)) then
+      if batch and not string.find(past or '', '^[cdx]') and (copied and copied.is_member or not copied and not marks_of(past).requeued_us) then
         change(key_lines.join_batch(records[i], batch))
       end
     end

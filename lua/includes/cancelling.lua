@@ -1,4 +1,5 @@
--- Cancels jobs that have not ended. The runner of a leased job is asked to stop it. See also deferred_cancel.lua.
+-- Cancels jobs that have not ended. The runner of a leased job is asked to stop it. A job that may have a receipt stays in its
+-- lane, until a runner cancels it or completes it from that receipt.
 --- @include flush
 --- @include metadata
 --- @include record
@@ -7,7 +8,6 @@
 --- @include finish
 --- @include job
 --- @include waiting
---- @include deferred_cancel
 
 -- Returns `cancel(job, lane)`, which stages the cancel and answers done, asked, or the state that does not allow it.
 -- Cancelling the job that has an id also cancels the earlier jobs of that id and kind.
@@ -33,8 +33,12 @@ local function new_canceller(message, policy)
       return job_state(job)
     end
     zrem(lane[job.part], job.member)
-    if deferred_cancel.is_needed(job.past) then
-      deferred_cancel.record(job.past, message)
+    if job.past.marks.unconfirmed then
+      if not job.past.marks.cancelling then
+        past_note(job.past, 'cancelling', '', '', message)
+      end
+      job.past.marks.cancelling = true
+      job.past.due = digits(math.min(job.due, NOW_MS))
       hset(KEY.past, job.rid, past_text(job.past))
       wait_in(lane[job.part], lane.name, job.past.due, job.member)
       return 'asked'

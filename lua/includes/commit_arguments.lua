@@ -52,11 +52,12 @@ local function commit_read(arguments)
 
   local completions = {}
   while arguments.remain() do
-    local lane, rid, session, token, policy, event, conflict, result, step_due, bucket = arguments.texts(10)
+    local lane, rid, session, token, policy, event, conflict, marks, conflict_marks, result, step_due, bucket = arguments.texts(12)
     local sign, ms = string.match(step_due, '^([+@])(%d+)$')
     local completion = {
       lane = lanes[tonumber(lane)], rid = rid, session = session, token = token, policy = policies[tonumber(policy)],
-      event = event, conflict = conflict, result = result, bucket = buckets[tonumber(bucket)],
+      event = event, conflict = conflict, marks = marks, conflict_marks = conflict_marks, result = result,
+      bucket = buckets[tonumber(bucket)],
       step_due = sign and digits(math.max(NOW_MS, ms + (sign == '+' and NOW_MS or 0))),
     }
     completion.reads, completion.changes = state_uses_read(arguments)

@@ -2,11 +2,11 @@
 --- @include clock
 --- @include fail
 --- @include order
+--- @include sequence
 --- @include base36
 --- @include memoized
 --- @include metadata
 --- @include marks
---- @include unconfirmed
 --- @include holders
 --- @include member
 --- @include record
@@ -32,7 +32,8 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
 
   -- Existing ids. A job has its id while it waits or runs, and until `forget` after its end, whether or not its record is
   -- kept. A generated id (`<sequence>-<random>`) has no index entry, but contains its record id.
-  local meta = redis.call('HMGET', KEY.meta, 'record_max', 'lookalikes')
+  local meta = redis.call('HMGET', KEY.meta, 'record_max', 'lookalikes', 'layout')
+  check_layout(meta[3])
   local lookalikes = meta[2]
 
   local function id_looks_generated(id)
@@ -58,7 +59,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       old.is_first = KEY.open and redis.call('ZSCORE', KEY.lines, key_lines.line_of(old.gate, old.was, true))
     end
     old.is_held = old.lease and not lease_runs(old.lease)
-    old.has_started = lease_runs(old.lease) or has_started(old.past) or STATES[old.letter]
+    old.has_started = lease_runs(old.lease) or old.marks.started or STATES[old.letter]
     return old
   end
 
@@ -106,7 +107,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
   end
 
   -- Whether a new job may have the id of this one. It may once the job has ended, at once if the new one replaces or
-  -- reschedules. For such a new job, a job whose cancel is deferred counts as ended.
+  -- reschedules. For such a new job, a job that only waits for the look at its receipt counts as ended.
   local function has_left(old, on_conflict)
     if old.lasting then
       return false
@@ -118,7 +119,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     if STATES[old.letter] then
       return old.forget <= NOW_MS or replaces_or_reschedules
     end
-    return replaces_or_reschedules and old.letter == 'w' and unconfirmed.has_deferred_cancel(old.crashes or 0, unconfirmed.history_in(old.past))
+    return replaces_or_reschedules and old.letter == 'w' and (old.marks.cancelling or old.marks.dying)
   end
 
   -- Whether a batch has got jobs since the last start of a job that comes after it.
@@ -129,14 +130,11 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
 
   -- A batch may have the name of one that is over. So the job after it may have the id of the one after that.
   local function is_next(old, gate)
-    local is_over = STATES[old.letter] or ((old.has_started or has_run(old.past)) and awaited_batch(old))
+    local is_over = STATES[old.letter] or ((old.has_started or old.marks.ran) and awaited_batch(old))
     return string.sub(gate, 1, 2) == 'b/' and is_over and not old.lasting and is_open(gate)
   end
 
-  local sequence = tonumber(redis.call('GET', KEY.seq) or '0')
-  if not sequence or sequence < 0 then
-    fail('HOURHAND_WRONGTYPE', KEY.seq .. ' is not ours')
-  end
+  local sequence = sequence_read()
   -- The jobs to write afterwards, each once, in its last state.
   local touched = {}
   -- The number of new jobs for each lane that gets a record.
@@ -171,7 +169,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
 
   local function create(job, field)
     local order = next_order()
-    local target = { rid = order, order = order, new = true, attempt = '0', crashes = 0 }
+    local target = { rid = order, order = order, new = true, attempt = '0', crashes = 0, marks = {} }
     local id = job.id
     if id == '' then
       id = digits(sequence) .. '-' .. id_suffix
@@ -223,7 +221,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     local earlier = not old.has_started and meta_value(meta, 'hourhand.follows')
     local inbox = not old.has_started and meta_value(meta, 'hourhand.inbox')
     old.is_first = old.gate == job.gate and old.is_first
-    old.replaced, old.past, old.attempt, old.crashes = not old.new, nil, '0', 0
+    old.replaced, old.past, old.marks, old.attempt, old.crashes = not old.new, nil, {}, '0', 0
     -- The time of the enqueue identifies a run, so the new job must not have that of a started one.
     job.accepted = job.accepted + (old.has_started and job.accepted == old.accepted and 1 or 0)
     fill(old, job, is_bounded and old.accepted or job.accepted)
@@ -322,6 +320,6 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
 
   return reply, {
     touched = touched, new_jobs = new_jobs, sequence = sequence, all_new = all_new, marks_lookalike = marks_lookalike,
-    record_max = tonumber(meta[1] or '0') or 0,
+    record_max = tonumber(meta[1] or '0') or 0, has_layout = meta[3],
   }
 end

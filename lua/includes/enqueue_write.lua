@@ -6,6 +6,7 @@
 --- @include permissions
 --- @include member
 --- @include past
+--- @include sequence
 
 local function write_enqueued(changes, key_lines)
   local LETTERS = { 'h', 'n', 'l', 's' }
@@ -35,14 +36,14 @@ local function write_enqueued(changes, key_lines)
       fresh.due = due
       fresh.order = target.order
       -- It holds its key as a job that has run, but has not started.
-      fresh.ran = target.replaced and target.is_first
-      return past_text(fresh, not fresh.ran)
+      fresh.marks.ran = target.replaced and target.is_first and true or nil
+      return past_text(fresh)
     end
 
     local past = target.past and assert(past_parse(target.past)) or past_fresh(0, 0, due, target.order)
     past.due = due
     past_note(past, 'rescheduled')
-    return past_text(past, not target.past)
+    return past_text(past)
   end
 
   -- The arguments of each command that writes; by key where there are several.
@@ -142,7 +143,7 @@ local function write_enqueued(changes, key_lines)
   end
 
   -- Writes.
-  redis.call('SET', KEY.seq, digits(changes.sequence))
+  sequence_write(changes.sequence)
   for key, list in pairs(removes) do
     chunked('ZREM', key, list)
   end
@@ -161,6 +162,9 @@ local function write_enqueued(changes, key_lines)
   end
   if record_max > changes.record_max then
     redis.call('HSET', KEY.meta, 'record_max', digits(record_max))
+  end
+  if not changes.has_layout then
+    redis.call('HSET', KEY.meta, 'layout', LAYOUT)
   end
   if changes.marks_lookalike then
     redis.call('HSET', KEY.meta, 'lookalikes', '1')

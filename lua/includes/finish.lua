@@ -46,6 +46,10 @@ end
 -- bytes, memory_age, memory_bytes. Returns false when the job is not kept at all.
 local function finish(lane, job, past, state, policy)
   past.state, past.expire, past.forget = state, policy.expire, policy.forget
+  past.marks.cancelling, past.marks.dying = nil, nil
+  if state == 'x' then
+    past.marks.cancelled_us = NOW_US
+  end
   local batch = finish_batch(lane, state, policy)
   if policy.nothing and not is_spared(lane, state, job.rid) then
     pending.ending[job.rid] = state

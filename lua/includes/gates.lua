@@ -256,11 +256,11 @@ local function gates()
           change(job.gate)
         end
         if held and redis.call('HEXISTS', KEY.running, rid) == 0 then
-          first = first or (job.now and goes_first(held) and has_run(redis.call('HGET', KEY.past, rid))) and true or false
+          first = first or (job.now and goes_first(held) and marks_of(redis.call('HGET', KEY.past, rid)).ran) and true or false
           leave(rid, held, job.now)
         end
         if pending.moving_in[rid] then
-          first = pending.moving_in[rid].is_first and has_run(redis.call('HGET', KEY.past, rid)) and true or false
+          first = pending.moving_in[rid].is_first and marks_of(redis.call('HGET', KEY.past, rid)).ran and true or false
         end
         if pending.taking[rid] then
           take(rid, pending.taking[rid])
@@ -282,7 +282,7 @@ local function gates()
     local waits = job and job.letter == 'w' and string.sub(job.kind, -2) == KEYED
     if waits then
       local place = { lane = job.queue .. ':' .. job.kind, part = LETTERS[job.part], member = job.member, due = job.due }
-      line_up(rid, place, goes_first(held) and has_run(redis.call('HGET', KEY.past, rid)) and true or false)
+      line_up(rid, place, goes_first(held) and marks_of(redis.call('HGET', KEY.past, rid)).ran and true or false)
     end
     leave(rid, held, waits)
     refresh()

@@ -2,7 +2,6 @@
 --- @include clock
 --- @include metadata
 --- @include marks
---- @include unconfirmed
 --- @include record
 --- @include record_text
 
@@ -42,7 +41,7 @@ local function stored(rid, record)
   local letter, due = string.match(past or '', '^(%a) %d+ %d+ %d+ (%d+)')
   return {
     rid = rid, queue = queue, kind = kind == '' and queue or kind, id = id, accepted = accepted, options = options, past = past,
-    lease = lease, letter = lease and 'r' or letter or 'w',
+    marks = marks_of(past), lease = lease, letter = lease and 'r' or letter or 'w',
     due = tonumber(string.match(lease or '', '^%S+ %d+ %d+ %d+ %d+ (%d+)') or due or accepted + (tonumber(delay, 36) or 0)),
   }
 end
@@ -68,15 +67,14 @@ local function has_expired(job)
     return true
   end
   local expires = time_of(job, 'hourhand.expires_in')
-  return expires and expires < start and not has_started(job.past) and not was_requeued(job.past)
+  return expires and expires < start and not job.marks.started and not job.marks.requeued_us
     and (job.due <= expires or meta_value(meta_in(job.options), 'hourhand.follows'))
 end
 
--- Any crash counts, because histories stored before 0.6 don't show whether the lost attempt may have committed.
+-- A job that has crashed may have done its work without a receipt.
 local function may_have_written(job)
   local crashes = tonumber(string.match(job.past or '', '^%a %d+ %d+ (%d+)') or 0)
-  return crashes > 0 or unconfirmed.may_have_committed(unconfirmed.history_in(job.past))
-    or meta_value(meta_in(job.options), 'hourhand.stepped_us')
+  return crashes > 0 or job.marks.unconfirmed or meta_value(meta_in(job.options), 'hourhand.stepped_us')
 end
 
 -- Whether a job has given up its id before the usual time. A number of milliseconds counts from its enqueue.
@@ -90,7 +88,7 @@ local function frees_id(job)
     local ms = tonumber(id_until or '')
     return id_until and (not ms or job.accepted + ms <= NOW_MS)
   end
-  return id_until == 'started' and (lease_runs(job.lease) or has_started(job.past))
+  return id_until == 'started' and (lease_runs(job.lease) or job.marks.started)
 end
 
 local function may_run(job)

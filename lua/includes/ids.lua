@@ -59,14 +59,6 @@ local function drop_id(queue, id, rid, state, due, forget)
   return 0
 end
 
--- Stages a new entry for the id of a job that ended and waits again, if the id was free and no newer job has it.
-local function take_id_back(job)
-  local field = job.queue .. '/' .. job.id
-  if job.id ~= '' and redis.call('HGET', KEY.ids, field) == '0' .. job.rid then
-    hset(KEY.ids, field, job.rid)
-  end
-end
-
 -- By how many bytes the remembered ids exceed the limit.
 local function memory_over(bytes_max)
   local bytes = redis.call('HMGET', KEY.meta, MEMORIES[1].bytes, MEMORIES[2].bytes)

@@ -46,7 +46,7 @@ local function new_key_lines()
   local function gate_of(queue, lane, options, rid)
     local gate = gate_in(queue, lane, meta_in(options))
     if not gate or (string.sub(gate, 1, 2) == 'b/'
-      and (string.sub(options, -2) == '\30b' or has_run(redis.call('HGET', KEY.past, rid)))) then
+      and (string.sub(options, -2) == '\30b' or marks_of(redis.call('HGET', KEY.past, rid)).ran)) then
       return own_gate(lane, rid)
     end
     return gate

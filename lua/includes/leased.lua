@@ -1,6 +1,7 @@
 -- The leases that claims write (see lua/README.md). Every job goes through this, so it makes few texts, and no pattern has to
 -- look far.
 --- @include clock
+--- @include marks
 --- @include member
 -- Attempts, queue, kind and id of a record. Its priority is among its options.
 local RECORD = '^(%d*)\31([^\31]*)\31([^\31]*)\31(\30?)([^\31]*)\31%w+\31%w*\31p?([hl]?)[^\31]*\31()'
@@ -81,7 +82,12 @@ local function lease_text(session, token, lane, part, rid, member, due, record, 
     length = ' ' .. digits(#record) .. ' '
     lengths[#record] = length
   end
-  local claimed = lane.only_gets_keys and ' 0' .. NOW_TEXT .. ' ' or CLAIMED
-  return session .. ' ' .. digits(token) .. attempt .. max .. crashes .. due .. ' ' .. order .. claimed .. member
-    .. lane.words .. priority .. length .. id
+  local marks = '-'
+  if lane.only_gets_keys then
+    marks = 'for_key'
+  elseif member ~= rid then
+    marks = marks_text_in(redis.call('HGET', KEY.past, rid))
+  end
+  return session .. ' ' .. digits(token) .. attempt .. max .. crashes .. due .. ' ' .. order .. CLAIMED .. marks
+    .. ' ' .. member .. lane.words .. priority .. length .. id
 end

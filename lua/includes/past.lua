@@ -2,25 +2,27 @@
 --- @include clock
 --- @include marks
 
-local function past_parse(text)
-  local PAST_HEADER = '^(%a) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%d+) (%d+)\n(%d+):()'
+-- A history keeps so many of its first events, and of its last.
+local EVENTS_FIRST, EVENTS_LAST = 10, 40
 
-  local state, attempt, max, crashes, due, order, bytes, expire, forget, session, token, events, length, at =
+local function past_parse(text)
+  local PAST_HEADER = '^(%a) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%d+) (%d+) (%S+)\n(%d+):()'
+
+  local state, attempt, max, crashes, due, order, bytes, expire, forget, session, token, events, marks, length, at =
     string.match(text, PAST_HEADER)
   if not state then
     return nil
   end
-  local marks = marks_of(text)
   return {
     state = state, attempt = tonumber(attempt), max = tonumber(max), crashes = tonumber(crashes), due = due,
     order = order, bytes = tonumber(bytes), expire = expire, forget = forget, session = session, token = token,
     events = tonumber(events), result = string.sub(text, at, at + length - 1), tail = string.sub(text, at + length + 1),
-    ran = marks % 2 == 1, started = marks % 2 == 1 and has_started(text), requeued = marks >= 2,
+    marks = marks_apply({}, marks),
   }
 end
 
 -- Adds an event. If there are more than the first 10 and the last 40, the eleventh is dropped.
-local function past_event(past, event, is_no_start)
+local function past_event(past, event)
   local tail = past.tail
   if past.events >= EVENTS_FIRST + EVENTS_LAST then
     local at = 1
@@ -31,14 +33,11 @@ local function past_event(past, event, is_no_start)
     local length, start = string.match(tail, '^(%d+):()', at)
     tail = string.sub(tail, 1, at - 1) .. string.sub(tail, start + length + 1)
   end
-  local is_run = string.byte(event) == string.byte('R')
-  past.events, past.started = past.events + 1, past.started or is_run and not is_no_start
-  past.ran = past.ran or past.started or is_run
+  past.events = past.events + 1
   past.tail = tail .. #event .. ':' .. event .. ','
 end
 
--- With `omits_marks`, readers derive the marks from the events. A completed job needs none, and complete.lua writes none.
-local function past_text(past, omits_marks)
+local function past_text(past)
   -- Lua is slow to format a number, and most of these are 0.
   local attempt = past.attempt == 0 and '0' or past.attempt
   local max = past.max == 0 and '0' or past.max
@@ -47,23 +46,17 @@ local function past_text(past, omits_marks)
   local events = past.events == 0 and '0' or past.events
   local result_bytes = past.result == '' and '0' or #past.result
 
-  if past.ran and not past.started then
-    max = '0' .. max
-  end
-  if past.state ~= 'c' and not omits_marks then
-    events = marked_count(past.events, (past.ran and 1 or 0) + (past.requeued and 2 or 0))
-  end
-
   return past.state .. ' ' .. attempt .. ' ' .. max .. ' ' .. crashes .. ' ' .. past.due .. ' '
     .. past.order .. ' ' .. bytes .. ' ' .. past.expire .. ' ' .. past.forget .. ' ' .. past.session .. ' '
-    .. past.token .. ' ' .. events .. '\n' .. result_bytes .. ':' .. past.result .. ',' .. past.tail
+    .. past.token .. ' ' .. events .. ' ' .. marks_text(past.marks) .. '\n'
+    .. result_bytes .. ':' .. past.result .. ',' .. past.tail
 end
 
 -- The past of a job without a history.
 local function past_fresh(max, crashes, due, order)
   return {
     state = 'w', attempt = 0, max = max, crashes = crashes, due = due, order = order, bytes = 0, expire = '0', forget = '0',
-    session = '-', token = '0', events = 0, result = '', tail = '',
+    session = '-', token = '0', events = 0, marks = {}, result = '', tail = '',
   }
 end
 
@@ -75,12 +68,6 @@ end
 
 -- Adds an event that is no run.
 local function past_note(past, word, runner, reason, message)
-  if word == 'reclaimed' then
-    past.started = true
-  elseif word == 'requeued' then
-    past.requeued = true
-  end
-
   local event = 'E' .. word .. '\31' .. (runner or '') .. '\31' .. (reason or '') .. '\31' .. (message or '')
   past_event(past, stored_event(past.attempt, event))
 end

@@ -14,8 +14,7 @@ local function record_parse(rid, text)
   }
 end
 
--- The record id in an entry of `ids`, also in that of a free id (see ids.lua); nil if the entry has none.
-local ENTRY = '^0?(' .. string.rep('%d', 14) .. ')$'
+-- The record id in an entry of `ids`; nil if the entry has none.
 local function entry_record(entry)
-  return entry and string.match(entry, ENTRY)
+  return entry and #entry == 14 and string.match(entry, '^%d+$') or nil
 end

@@ -14,7 +14,7 @@
 
 local sequence, rejoining = nil, {}
 -- The time of each requeued job's last completion goes into its metadata: see runner/crates/core/src/job/facts.rs.
-local META_COMPLETED, META_UNSURE, completions = 'hourhand.completed_us', 'hourhand.unsure_us', {}
+local META_COMPLETED, completions = 'hourhand.completed_us', {}
 
 -- Writes a changed record. It can't be staged, because `flush` takes a staged record for a new job, which joins its batch.
 local function record_rewrite(rid, record)
@@ -24,30 +24,14 @@ local function record_rewrite(rid, record)
   end
 end
 
--- The pair for the metadata of a job that is being requeued; nil if the job has it already.
+-- The time for the metadata of a job that is being requeued; nil if the job has it already.
 local function completion_of(job)
-  local meta, tail, last, index = meta_in(job.options), job.past.tail, 0, 0
-  local stored = tonumber(meta_value(meta, META_COMPLETED) or '')
-  -- Whether the history may have dropped a completion after `last`.
-  local may_be_dropped = job.past.events >= EVENTS_FIRST + EVENTS_LAST
-  local length, at = string.match(tail, '^(%d+):()')
-  while length do
-    local started, took = string.match(tail, '^R%d+\31(%d+)\31(%d+)\31%d+\31[^\31]*\31[^\31]*\31completed\31', at)
-    if started then
-      last, may_be_dropped = math.max(last, started + took), may_be_dropped and index < EVENTS_FIRST
-    end
-    index = index + 1
-    length, at = string.match(tail, '^(%d+):()', at + length + 1)
+  local stored = tonumber(meta_value(meta_in(job.options), META_COMPLETED) or '')
+  local last = tonumber(job.past.marks.completed_us or '0')
+  if job.letter == 'c' and last <= (stored or 0) then
+    return NOW_US
   end
-  if job.letter == 'c' and (may_be_dropped or last <= (stored or 0)) then
-    -- Edits have pushed the completion out of the history.
-    return { META_COMPLETED, NOW_US }
-  elseif may_be_dropped and job.past.requeued and not stored and not meta_value(meta, META_UNSURE) then
-    return { META_UNSURE, NOW_US }
-  elseif last > (stored or -1) then
-    return { META_COMPLETED, digits(last) }
-  end
-  return nil
+  return last > (stored or -1) and digits(last) or nil
 end
 
 -- Stages the requeue of a finished or scheduled job.
@@ -68,7 +52,9 @@ local function requeue(job, lane, message)
   past.due, past.order = digits(NOW_MS), order_of(sequence)
   past.bytes, past.expire, past.forget = 0, '0', '0'
   past_note(past, 'requeued', '', '', message)
-  take_id_back(job)
+  -- JobMarks::record_requeue in runner/crates/core/src/job/marks.rs has the same rule.
+  marks_apply(past.marks, 'retried,cancelling=0,dying=0,free_failures=0,may_have_run=0,may_have_run_again=0,rejections=0')
+  past.marks.requeued_us = NOW_US
   local logs = logs_read(job.rid)
   logs.progress = ''
   logs_mark(logs)
@@ -86,11 +72,11 @@ local function flush_requeued(edited)
     record_rewrite(edited.rid, edited.record)
   end
   -- Each record is read again, because `flush` may have written the numbers of a batch into it.
-  for rid, pair in pairs(completions) do
-    record_rewrite(rid, record_with(redis.call('HGET', KEY.jobs, rid), pair[1], pair[2]))
+  for rid, completed_us in pairs(completions) do
+    record_rewrite(rid, record_with(redis.call('HGET', KEY.jobs, rid), META_COMPLETED, completed_us))
   end
   if sequence then
-    redis.call('SET', KEY.seq, digits(sequence))
+    sequence_write(sequence)
   end
   publish_heads()
 end

@@ -61,7 +61,7 @@ local function new_row_results(name, key)
     end
     flush()
     if version then
-      redis.call('SET', KEY.seq, version)
+      sequence_write(tonumber(version))
     end
   end
 

@@ -46,7 +46,7 @@ local function not_started(lane, id)
   if not job or job.queue ~= lane.queue or (job.kind ~= lane.kind and job.kind ~= lane.kind .. KEYED) then
     return nil
   end
-  return (job.letter == 'w' or job_is_held(job)) and not job.past.started and job or nil
+  return (job.letter == 'w' or job_is_held(job)) and not job.past.marks.started and job or nil
 end
 
 -- Stages a new job, unless one that has not ended has its id. `gone` has the records that this change deletes.
@@ -139,7 +139,7 @@ if record_max > before then
   hset(KEY.meta, 'record_max', digits(record_max))
 end
 flush()
-redis.call('SET', KEY.seq, digits(sequence))
+sequence_write(sequence)
 local first = redis.call('ZRANGE', DUE, '0', '0', 'WITHSCORES')[2]
 redis.call('HSET', KEY.meta, 'schedules_ms', first and digits(tonumber(first)) or '')
 publish_heads()

@@ -2,6 +2,7 @@
 -- that it will touch, and then writes. So foreign data under one of our names, or an error before that, leaves
 -- everything as it was (rule 7).
 --- @include chunked
+--- @include sequence
 
 -- The stages by key, and in the order of their first use.
 local staged, stages = {}, {}
@@ -48,16 +49,6 @@ local function expect(type_of_key, key)
   if type(answer) == 'table' and answer.err then
     error({ err = 'HOURHAND_WRONGTYPE ' .. key .. ' is not ours: expected a ' .. type_of_key })
   end
-end
-
--- The last number of the sequence.
-local function sequence_read()
-  local text = redis.pcall('GET', KEY.seq)
-  local sequence = tonumber(type(text) == 'table' and 'none' or text or '0')
-  if not sequence or sequence < 0 then
-    error({ err = 'HOURHAND_WRONGTYPE ' .. KEY.seq .. ' is not ours: expected a number' })
-  end
-  return sequence
 end
 
 -- HMGET of any number of fields, in their order.

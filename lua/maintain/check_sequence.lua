@@ -16,7 +16,8 @@ local mends = arguments.text() == '1'
 local order = arguments.number()
 local bytes = arguments.number()
 local sequence = redis.call('GET', KEY.seq)
-local raised = (tonumber(sequence or '0') or 0) < order
+local number = tonumber(string.match(sequence or '', '^' .. LAYOUT .. ':(%d+)$'))
+local raised = (number or 0) < order or sequence and not number
 if raised then
   found('sequence', 'seq', (sequence or 'nothing') .. ' is behind the last order in use, ' .. digits(order), 'raised to it')
 end
@@ -28,7 +29,7 @@ end
 if mends and #findings > 0 then
   flush()
   if raised then
-    redis.call('SET', KEY.seq, digits(order))
+    sequence_write(order)
   end
 end
 return findings_reply(mends)

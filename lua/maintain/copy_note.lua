@@ -13,5 +13,5 @@ if ARGV[2] then
   return 0
 end
 local last = digits(sequence_read() + tonumber(ARGV[1]))
-redis.call('SET', KEY.seq, last)
+sequence_write(tonumber(last))
 return last

@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- cancel: cancels jobs that have not ended. The runner of a leased job is asked to stop it. Cancelling the job that has
 -- an id also cancels the earlier jobs of that id and kind. A job that may have a receipt is left to a runner
--- (includes/deferred_cancel.lua).
+-- (includes/cancelling.lua).
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
 -- ARGV  bytes_max, lanes, the message of the events, retention in five arguments, then for each job its lane, its name, and

@@ -27,5 +27,5 @@ end
 
 local sequence = change_state(item, values, sequence_read())
 flush()
-redis.call('SET', KEY.seq, digits(sequence))
+sequence_write(sequence)
 return 1

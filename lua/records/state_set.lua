@@ -18,5 +18,5 @@ local bucket = bucket_open(ARGV[1], key)
 bucket_put(bucket, field, redis.call('HGET', key, field), version, ARGV[3])
 bucket_close(bucket)
 flush()
-redis.call('SET', KEY.seq, version)
+sequence_write(tonumber(version))
 return version

@@ -123,7 +123,7 @@ end
 hset(KEY.meta, ARRIVED, digits(arrived))
 hset(KEY.meta, 'record_max', digits(record_max))
 flush()
-redis.call('SET', KEY.seq, digits(sequence))
+sequence_write(sequence)
 publish_heads()
 local answer = table.concat(skipped, '\n')
 redis.call('SET', ONCE, answer, 'EX', once_seconds)

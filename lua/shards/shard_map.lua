@@ -3,7 +3,7 @@
 -- removes reservations of ids that are over.
 --
 -- KEYS  meta, shards, outbox, reserved
--- ARGV  version and number of facts of the caller's map; the layout of data with shards; 1 to store the version 0 if
+-- ARGV  version and number of facts of the caller's map; 1 to store the version 0 if
 --       there is none, else 0; then facts to add, each with its version, or with '' if it is new
 -- Returns { entries of the outbox, 1 if the shard has a version else 0, { fact, version, ... } }; without the facts if
 --       they are the caller's
@@ -14,19 +14,19 @@ local META, MAP, OUTBOX, RESERVED = unpack(KEYS)
 local STEP = 5000
 
 local stored = redis.call('HGET', META, 'shards')
-if not stored and ARGV[4] == '1' then
+if not stored and ARGV[3] == '1' then
   stored = '0'
   redis.call('HSET', META, 'shards', stored)
 end
 local known = tonumber(stored or '0')
 local version = known
-for i = 5, #ARGV, 2 do
+for i = 4, #ARGV, 2 do
   local its = tonumber(ARGV[i + 1]) or math.max(version + 1, NOW_MS)
   redis.call('ZADD', MAP, 'GT', digits(its), ARGV[i])
   version = math.max(version, its)
 end
 if version > known then
-  redis.call('HSET', META, 'shards', digits(version), 'layout', ARGV[3])
+  redis.call('HSET', META, 'shards', digits(version))
   redis.pcall('PUBLISH', string.sub(META, 1, -5) .. 'wake', 'shards ' .. digits(version))
 end
 

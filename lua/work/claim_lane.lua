@@ -9,9 +9,10 @@
 -- Returns what claim.lua does; nil if something is unusual. Then nothing is written, and claim.lua claims.
 --
 -- Numbers go to Redis as text: as a number, an argument costs about as much as the call.
+local JOBS, RUNNING, PAUSED, TOTALS, SESSIONS, HOLDERS, META, PAST, SIZES, RECALLS = unpack(KEYS)
+local KEY = { past = PAST }
 --- @include clock
 --- @include leased
-local JOBS, RUNNING, PAUSED, TOTALS, SESSIONS, HOLDERS, META, PAST, SIZES, RECALLS = unpack(KEYS)
 local INDEXES = 10
 local session, first_token, due_max, ahead_max, look_ahead_ms, bytes_max, known_beat, signals, queue, kind, max = unpack(ARGV)
 local lowest = tonumber(ARGV[12])

@@ -11,7 +11,8 @@
 --       the times to the payload (see lua/README.md), 1 when their ids contain a record (see includes/name.lua), the
 --       shard to which they go through the outbox or '';
 --       then for each completion: lane, record id, session, token, policy, its event (as in settle.lua), that of a conflict
---       or '' to keep the lease then, result, the due time after a step or '', bucket or 0; count of reads, and key and
+--       or '' to keep the lease then, the changes of its marks, those for a conflict, result,
+--       the due time after a step or '', bucket or 0; count of reads, and key and
 --       version of each; count of changes, and key, letter (s set, d delete, a add) and value of each; count of new jobs,
 --       and class, id and payload of each
 -- Returns a string with one letter for each completion: D done, S stale, C conflict. A line follows for each
@@ -42,12 +43,10 @@
 --- @include finish
 --- @include logs
 --- @include job_load
---- @include deferred_cancel
 --- @include commit_arguments
 --- @include commit_state
 --- @include commit_jobs
 
-local CONFLICTED = '\30'
 local once = KEYS[#KEYS]
 local answered = redis.call('GET', once)
 if answered then
@@ -121,7 +120,7 @@ local function read_job_of(item, lease)
   local text = redis.call('HGET', KEY.past, item.rid)
   item.past = text and past_parse(text) or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   item.recall = redis.call('HGET', KEY.recalls, item.rid)
-  item.is_cancelled = deferred_cancel.is_requested(lease, item.recall, item.past)
+  item.is_cancelled = is_cancel_requested(lease, item.recall, item.past)
 end
 
 -- Stages the cancel of the new job that `enqueue_children` has named in `item.cancelled_hand_over`. The message is
@@ -132,6 +131,7 @@ local function cancel_hand_over(item)
   local lane = call.lanes_by_name[job.queue .. ':' .. job.kind]
   zrem(lane[job.part], job.member)
   past_note(job.past, 'cancelled', '', '', 'its id was cancelled while the job before it ran')
+  job.past.marks.cancelled_at_hand_over = true
   finish(lane, job, job.past, 'x', policy_for(job.rid, item.policy))
 end
 
@@ -141,9 +141,9 @@ local function settle(item, lease, why, note)
   local CONFLICTS_COUNTED, CONFLICT_MS, SPREAD = 10, 10, 7919
 
   local past = item.past
-  local conflicts = why and #string.match(past.session, '^' .. CONFLICTED .. '*') or 0
-  local marks = why and string.rep(CONFLICTED, math.min(conflicts, CONFLICTS_COUNTED) + 1) or ''
-  past.session, past.token, past.max = marks .. lease.session, lease.token, lease.max
+  local conflicts = past.marks.conflicts == true and 1 or tonumber(past.marks.conflicts or '0')
+  marks_apply(past.marks, why and item.conflict_marks .. ',conflicts=' .. (conflicts + 1) or item.marks)
+  past.session, past.token, past.max = lease.session, lease.token, lease.max
   past.attempt, past.crashes, past.due = lease.attempt, lease.crashes, lease.due
   if note ~= '' and string.sub(item.event, -1) ~= '\31' then
     -- The runner has a note of its own.
@@ -160,9 +160,11 @@ local function settle(item, lease, why, note)
     hincr(KEY.totals, lease.queue .. ':completed', 1)
     past.result = item.result
     return finish(item.lane, lease, past, 'c', item.policy)
-  elseif item.is_cancelled then
+  elseif item.is_cancelled and not past.marks.unconfirmed then
     past_note(past, 'cancelled')
     return finish(item.lane, lease, past, 'x', item.policy)
+  elseif item.is_cancelled then
+    past.marks.cancelling = true
   end
   -- The run came to its end, so its crashes in a row are over (rule 11).
   past.attempt, past.crashes, past.state = math.max(lease.attempt - 1 - lease.crashes, 0), 0, 'w'
@@ -183,12 +185,8 @@ end
 local function known(item)
   local text = redis.call('HGET', KEY.past, item.rid)
   local past = text and past_parse(text)
-  if past and past.token == item.token then
-    if past.session == item.session then
-      return 'D'
-    elseif string.match(past.session, '^' .. CONFLICTED .. '+(.*)$') == item.session then
-      return 'C'
-    end
+  if past and past.token == item.token and past.session == item.session then
+    return past.marks.conflicts and 'C' or 'D'
   end
   return 'S'
 end
@@ -231,7 +229,7 @@ local function commit_all()
       told[owner] = answers[n]
       finish_counts()
       flush()
-      redis.call('SET', KEY.seq, digits(sequence))
+      sequence_write(sequence)
       for _, place in ipairs(call.places) do
         if place.new then
           redis.call('SADD', KEY.lanes, place.name)

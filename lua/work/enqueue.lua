@@ -32,8 +32,9 @@
 --        `hourhand.deadline`: milliseconds from now, or '@<ms since 1970>'.
 --        To replace or reschedule a job, its lane must be among the lanes. A runner may have moved it to that for keys.
 -- Returns for each job: created|kept|replaced|rescheduled|conflict, id, state, due_ms
--- Errors HOURHAND_PROTOCOL, HOURHAND_INVALID <index of the job from 0> <message>, HOURHAND_WRONGTYPE. Then nothing is
---        written. Redis itself refuses with OOM when it is at its memory limit.
+-- Errors HOURHAND_PROTOCOL, HOURHAND_INVALID <index of the job from 0> <message>, HOURHAND_WRONGTYPE, HOURHAND_LAYOUT
+--        <that of the store> if the store needs another version of this file. Then nothing is written.
+--        Redis itself refuses with OOM when it is at its memory limit.
 --
 -- lua/README.md in Hourhand's source describes the keys and records.
 

@@ -38,13 +38,14 @@ local first_queue = first_lane + index_count
 local first_id = first_queue + 2 * ARGV[4]
 local IDS = KEYS[GLOBALS + index_count + 1]
 
-local meta = call('HMGET', META, 'record_max', 'lookalikes')
+local meta = call('HMGET', META, 'record_max', 'lookalikes', 'layout')
 local record_max = tonumber(meta[1] or '0') or 0
-local sequence = tonumber(call('GET', SEQ) or '0')
+local layout, sequence = string.match(call('GET', SEQ) or LAYOUT .. ':0', '^(%d+):(%d+)$')
+sequence = tonumber(sequence)
 local chosen_id_count = (#ARGV - first_id + 1) / 2
 -- A generated id may be taken if chosen ones look the same.
 local may_collide = meta[2] and chosen_id_count < job_count
-if not sequence or sequence < 0 or may_collide then
+if layout ~= LAYOUT or (meta[3] or LAYOUT) ~= LAYOUT or may_collide then
   return nil
 end
 
@@ -138,7 +139,7 @@ for at = first_queue, first_id - 1, 2 do
   call('HINCRBY', TOTALS, ARGV[at], ARGV[at + 1])
 end
 call('SADD', LANES, unpack(ARGV, first_lane, first_queue - 1))
-call('SET', SEQ, last)
+call('SET', SEQ, LAYOUT .. ':' .. last)
 call('HSET', JOBS, unpack(records))
 if ids then
   call('HSET', IDS, unpack(ids))
@@ -151,6 +152,9 @@ for index = 1, index_count do
   call('ZADD', KEYS[GLOBALS + index], unpack(entries, first_entry, last_entry))
 end
 
+if not meta[3] then
+  call('HSET', META, 'layout', LAYOUT)
+end
 if longest > record_max then
   call('HSET', META, 'record_max', longest)
 end

@@ -3,16 +3,14 @@
 --
 -- KEYS  the globals, then for each lane its due indexes: high, normal, low, suspects
 -- ARGV  session, the text about its runner (`name \31 JSON`), the highest beat that the session knows (0 for
---       none), the layout that its runner knows, after how many ms without a heartbeat runners count as away, then the
---       queue of each lane
+--       none), after how many ms without a heartbeat runners count as away, then the queue of each lane
 -- Returns { now_us, beat, beat before this call or '', a number of the sequence, the store's name or '', {
 --       session, `beat beat_ms \31 info` or '', ... }, { record id, `token action`, ... }, the earliest due_ms in these
 --       lanes or '', how many leases there are, how many lanes are listed, when a schedule wants to be looked after or
 --       '', the last time without any runner as `from_ms to_ms` or '', the version of the canaries }.
 --       The first list has every session that is registered or has a lease, the second
 --       this session's recalls. Paused queues and indexes with foreign data are skipped, as in a claim.
--- Error HOURHAND_LAYOUT with the number of the data's layout, when that is higher. Then nothing is written. Data
---       without a number gets 1.
+-- Error HOURHAND_LAYOUT with the number of the data's layout, when that is another one. Then nothing is written.
 --
 -- The beat of a registered session counts up here and with each claim that takes jobs. If it is lower than the runner
 -- knows, the store has lost data. Then it does not count up, so that a lost answer hides nothing. A first beat is the
@@ -23,13 +21,10 @@
 --- @include flush
 --- @include session
 
-local ARGS, RECALLS_STEP, RESTS_STEP = 5, 5000, 200
-local session, info, told, layout = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
+local ARGS, RECALLS_STEP, RESTS_STEP = 4, 5000, 200
+local session, info, told = ARGV[1], ARGV[2], tonumber(ARGV[3])
 local meta = redis.call('HMGET', KEY.meta, 'store_id', 'layout', 'schedules_ms', 'lived_ms', 'away', 'canaries_version')
-local laid_out = tonumber(meta[2] or '') or 0
-if laid_out > layout then
-  return { err = 'HOURHAND_LAYOUT ' .. digits(laid_out) }
-end
+check_layout(meta[2])
 
 local old = redis.call('HGET', KEY.sessions, session)
 local before = old and tonumber(string.match(old, '^(%d+) '))
@@ -39,19 +34,19 @@ if before then
 end
 local number = sequence_read() + 1
 session_write(session, beat, digits(NOW_MS) .. '\31' .. info)
-if laid_out < 1 then
-  hset(KEY.meta, 'layout', '1')
+if meta[2] ~= LAYOUT then
+  hset(KEY.meta, 'layout', LAYOUT)
 end
 -- The rule is that of runner/crates/store/src/records/schedules.rs (`away_after`).
 local lived, away = tonumber(meta[4] or ''), meta[5] or ''
 local is_first_heartbeat = not lived and away == ''
-if is_first_heartbeat or lived and NOW_MS - lived > tonumber(ARGV[5]) then
+if is_first_heartbeat or lived and NOW_MS - lived > tonumber(ARGV[4]) then
   away = digits(lived or 0) .. ' ' .. NOW_TEXT
   hset(KEY.meta, 'away', away)
 end
 hset(KEY.meta, 'lived_ms', NOW_TEXT)
 flush()
-redis.call('SET', KEY.seq, digits(number))
+sequence_write(number)
 
 local sessions = redis.call('HGETALL', KEY.sessions)
 local known = {}

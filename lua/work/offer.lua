@@ -65,18 +65,12 @@ local function with_id(offer, rid)
   return job, job.kind == offer.lane.kind and job.enqueued == offer.enqueued
 end
 
--- When the last event `cancelling` or `cancelled` of a job happened, in ms. Without one, the cancel counts as new.
-local function cancelled_ms(job)
-  local us = string.match(job.past.tail, '^.*%d:E%d+\31(%d+)\31cancell%a+\31')
-  return us and math.floor(tonumber(us) / 1000) or NOW_MS
-end
-
 -- A cancel means the id. So one that came after the loss also ends the offered job.
 local function has_ended_before(job, offer)
   if job.lease or job.letter == 'w' or job.enqueued >= offer.enqueued or is_same_row(job.options, offer.options) then
     return false
   end
-  return job.letter ~= 'x' or cancelled_ms(job) <= offer.enqueued
+  return job.letter ~= 'x' or math.floor((job.past.marks.cancelled_us or NOW_US) / 1000) <= offer.enqueued
 end
 
 -- The offered job, or nil and whether another job has its id. A job that had ended before the offered one was enqueued
@@ -192,7 +186,7 @@ end
 hset(KEY.meta, 'record_max', digits(record_max))
 flush()
 if sequence > before then
-  redis.call('SET', KEY.seq, digits(sequence))
+  sequence_write(sequence)
 end
 for lane in pairs(known_lanes) do
   redis.call('SADD', KEY.lanes, lane)

@@ -10,8 +10,8 @@
 --
 -- A job that ran gets a crash on its record, unless its runner was stopping. It goes back to its place, or to the dead letters after the third crash or
 -- the last attempt. A job that has not started goes back unchanged. A job that an operator has cancelled
--- is cancelled, unless it may have a receipt (includes/deferred_cancel.lua). runner/crates/store/src/work/recovery.rs has
--- the same rule.
+-- is cancelled. But a job that may have a receipt goes back with a mark, and a runner ends it. runner/crates/store/src/work/recovery.rs
+-- has the same rule.
 --
 -- Only progress of this lease stays. An earlier run may have had the same attempt number, and nothing else would tell
 -- them apart.
@@ -26,9 +26,8 @@
 --- @include waiting
 --- @include finish
 --- @include logs
---- @include deferred_cancel
 
-local CRASHES_MAX = 3
+local CRASHES_MAX, CRASHES_WITH_RECEIPT_MAX = 3, 6
 local lanes = lanes_read(arguments)
 local dead_policy = policy_read(arguments)
 local cancelled_policy = policy_read(arguments)
@@ -79,7 +78,8 @@ local function reclaim(lease, lane, past, recall, has_receipts, cost)
   held_by[lease.session] = true
   past = past or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   past.session, past.token, past.max, past.due, past.crashes = '-', '0', lease.max, lease.due, lease.crashes
-  local is_cancelled = deferred_cancel.is_requested(lease, recall, past)
+  local is_cancelled = is_cancel_requested(lease, recall, past)
+  past.marks.conflicts = nil
   local started = not is_held(lease)
   local cause = cost == 'crash' and 'its runner went away' or 'its runner was killed during its grace period'
   local uses_attempt = started and cost ~= 'nothing'
@@ -87,26 +87,28 @@ local function reclaim(lease, lane, past, recall, has_receipts, cost)
     past.attempt = uses_attempt and lease.attempt or lease.attempt - 1
     if cost == 'crash' then
       past.crashes = lease.crashes + 1
-    elseif has_receipts then
-      -- A first crash also marks that the job may have a receipt.
-      past.crashes = math.max(lease.crashes, 1)
     end
-    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', cause .. (has_receipts and unconfirmed.NOTE or ''))
+    past_note(past, 'reclaimed', runner_of(lease.session), 'lost', cause)
+    marks_apply(past.marks, has_receipts and 'ran,started,tried,lost,unconfirmed' or 'ran,started,tried,lost')
   end
   if uses_attempt then
     hincr(KEY.totals, lease.queue .. ':failed', 1)
   end
-  local is_deferred = is_cancelled and past.crashes < CRASHES_MAX and deferred_cancel.is_needed(past)
-  if is_deferred then
-    deferred_cancel.record(past)
+  local dies = not is_cancelled and uses_attempt and (past.crashes >= CRASHES_MAX or past.attempt >= lease.max)
+  local may_have_receipt = past.marks.unconfirmed and past.crashes < CRASHES_WITH_RECEIPT_MAX
+  if is_cancelled and may_have_receipt then
+    past.marks.cancelling = true
+  elseif dies and may_have_receipt then
+    -- The look for its receipt has the number of its last attempt.
+    past.marks.dying, past.attempt = true, past.attempt - 1
   end
 
   local kept = true
-  if is_cancelled and not is_deferred then
+  if is_cancelled and not may_have_receipt then
     past_note(past, 'cancelled')
     kept = finish(lane, lease, past, 'x', policy_for(lease.rid, cancelled_policy))
     cancelled = cancelled + 1
-  elseif not is_deferred and uses_attempt and (past.crashes >= CRASHES_MAX or past.attempt >= lease.max) then
+  elseif dies and not may_have_receipt then
     local why = past.crashes >= CRASHES_MAX and past.crashes .. ' runners went away while they had it'
       or cause .. ' in its last attempt'
     past_note(past, 'dead', '', 'lost', why)

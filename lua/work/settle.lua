@@ -3,15 +3,15 @@
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua), then the once key
 -- ARGV  once token, its seconds; lanes; count of policies, and five arguments for each (see includes/finish.lua);
---       then for each settlement: lane, record id, session, token, op, delay_ms, policy, event, result. op is c
---       completed, r retry, d dead, s snoozed, l released, x cancelled. event is empty, or `R` or `E` and what follows
---       its attempt (and, for E, its time). After a run that was no start, op is L or S, and S has a due time as delay_ms.
+--       then for each settlement: lane, record id, session, token, op, delay_ms, policy, event, result, the changes
+--       of its marks. op is c completed, r retry, d dead, s snoozed, l released, x cancelled. delay_ms is `@` and a due
+--       time if that is fixed. event is empty, or `R` or `E` and what follows its attempt (and, for E, its time).
 -- Returns a string with one letter for each settlement: D done, S stale
 --
 -- A settlement counts only with the lease's own session and token (rule 2). If the same lease has settled already, the
 -- answer is the same again. The answer is kept for a repeat only if the data does not show what the first call did:
 -- after a removed job, or a late settlement, which is counted. A job that was cancelled while it ran does not come
--- back, unless it is released before its runner has looked for its receipt (includes/deferred_cancel.lua).
+-- back, unless it may have a receipt that a runner must look for.
 --- @include globals
 --- @include arguments
 --- @include clock
@@ -22,7 +22,6 @@
 --- @include lanes
 --- @include waiting
 --- @include finish
---- @include deferred_cancel
 
 local once = KEYS[#KEYS]
 local answered = redis.call('GET', once)
@@ -37,10 +36,10 @@ end)
 
 local items, rids = {}, {}
 while arguments.remain() do
-  local lane, rid, session, token, op, delay, policy, event, result = arguments.texts(9)
+  local lane, rid, session, token, op, delay, policy, event, result, marks = arguments.texts(10)
   items[#items + 1] = {
     lane = lanes[tonumber(lane)], owner = session .. ' ' .. token .. ' ', op = op, delay = delay,
-    policy = policies[tonumber(policy)], event = event, result = result,
+    policy = policies[tonumber(policy)], event = event, result = result, marks = marks,
   }
   rids[#rids + 1] = rid
 end
@@ -50,11 +49,11 @@ local JOB_ENDS = { c = true, d = true, x = true }
 local answers, owners, stale, volatile, held_by = {}, {}, 0, false, {}
 
 -- Counts a settlement with a valid lease.
-local function count(lane, session, op)
+local function count(lane, session, op, was_dying)
   lane.running = lane.running + 1
   if op == 'c' then
     lane.completed = (lane.completed or 0) + 1
-  elseif op == 'r' or op == 'd' then
+  elseif op == 'r' or op == 'd' and not was_dying then
     lane.failed = (lane.failed or 0) + 1
   end
   held_by[session] = (held_by[session] or 0) + 1
@@ -62,8 +61,7 @@ end
 
 local function settle(item, lease, past)
   local lane = item.lane
-  local op = string.lower(item.op)
-  local is_no_start = op ~= item.op
+  local op = item.op
   past = past or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   past.session, past.token, past.max = lease.session, lease.token, lease.max
   past.attempt, past.crashes, past.due = lease.attempt, lease.crashes, lease.due
@@ -77,20 +75,21 @@ local function settle(item, lease, past)
   if recall then
     hdel(KEY.recalls, lease.rid)
   end
-  local is_cancelled = deferred_cancel.is_requested(lease, recall, past)
+  local is_cancelled, was_dying = is_cancel_requested(lease, recall, past), past.marks.dying
+  marks_apply(past.marks, item.marks)
   if item.event ~= '' then
-    past_event(past, stored_event(past.attempt, item.event), is_no_start)
+    past_event(past, stored_event(past.attempt, item.event))
   end
   if not JOB_ENDS[op] and is_cancelled then
-    if op == 'l' and deferred_cancel.is_needed(past) then
-      deferred_cancel.record(past)
+    if past.marks.unconfirmed then
+      past.marks.cancelling = true
     else
       op, past.attempt = 'x', attempts_made
       past_note(past, 'cancelled')
     end
   end
   hdel(KEY.running, lease.rid)
-  count(lane, lease.session, item.op)
+  count(lane, lease.session, item.op, was_dying)
   if JOB_ENDS[op] then
     past.result = op == 'c' and item.result or ''
     if not finish(lane, lease, past, op, item.policy) then
@@ -99,13 +98,20 @@ local function settle(item, lease, past)
     return
   end
   if op ~= 'l' then
-    past.due = is_no_start and item.delay or digits(NOW_MS + tonumber(item.delay))
+    past.due = string.match(item.delay, '^@(%d+)') or digits(NOW_MS + tonumber(item.delay))
     -- The run came to its end, so its crashes in a row are over (rule 11).
     past.crashes = 0
   end
   if op ~= 'r' then
     -- This attempt does not count, nor do those of the crashes right before.
     past.attempt = math.max(lease.attempt - 1 - (lease.crashes - past.crashes), 0)
+  end
+  if past.marks.dying then
+    -- The look for its receipt has the number of its last attempt.
+    past.attempt = lease.attempt - 1
+  end
+  if past.marks.cancelling or past.marks.dying then
+    past.due = digits(math.min(tonumber(past.due), NOW_MS))
   end
   past.state = 'w'
   hset(KEY.past, lease.rid, past_text(past))
@@ -128,7 +134,7 @@ for n, rid in ipairs(rids) do
       return { err = 'HOURHAND_INVALID settlement ' .. (n - 1) .. ' of another lane than its job has' }
     end
     settle(item, lease, past)
-  elseif owners[rid] ~= owner and not (past and past.session .. ' ' .. past.token .. ' ' == owner) then
+  elseif owners[rid] ~= owner and not (past and not past.marks.conflicts and past.session .. ' ' .. past.token .. ' ' == owner) then
     answers[n] = 'S'
     stale = stale + 1
   end

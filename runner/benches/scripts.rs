@@ -9,8 +9,8 @@ use std::time::Duration;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::NewJob;
 use hourhand_core::job::notes::CompletionNote;
+use hourhand_core::job::{MarkChanges, NewJob};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -94,6 +94,7 @@ impl<S: Store> Bed<S> {
     fn settle(&self, jobs: Vec<ClaimedJob>) {
         assert_eq!(jobs.len(), BATCH, "as many as wait");
         let run = AttemptDetails {
+            is_no_start: false,
             started_us: 1_796_000_000_000_000,
             duration_us: 20,
             lateness_us: 100,
@@ -104,6 +105,7 @@ impl<S: Store> Bed<S> {
             steps_summary: None,
         };
         let completed = |job: ClaimedJob| Settlement {
+            marks: MarkChanges::default(),
             lease: job.lease,
             lane: self.lane.clone(),
             outcome: Outcome::Completed { result: None },

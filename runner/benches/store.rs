@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{DueTime, NewJob};
+use hourhand_core::job::{DueTime, MarkChanges, NewJob};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -209,10 +209,12 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
             .jobs
             .into_iter()
             .map(|job| Settlement {
+                marks: MarkChanges::default(),
                 lease: job.lease,
                 lane: lane.clone(),
                 outcome: Outcome::Completed { result: None },
                 run: Some(AttemptDetails {
+                    is_no_start: false,
                     started_us: claimed.now_us,
                     duration_us: 20,
                     lateness_us: 100,

@@ -152,6 +152,7 @@ class Fleet:
     def install_new_version(self) -> None:
         with self.version_lock:
             self.version = "new"
+            run([str(self.binaries["new"]), "store", "migrate"], self.directory, self.environment("new", "operator"))
 
     def live_runners(self) -> set[str]:
         return {runner["runner"] for runner in self.command("runner", "list")["items"] if runner["live"]}

@@ -4,6 +4,7 @@ mod client_session;
 mod crossings;
 pub(crate) mod deadlines;
 mod differential;
+mod doubt;
 mod failover;
 mod half_written;
 mod hosts;

@@ -16,6 +16,7 @@ use hourhand_harness::waiting::eventually;
 use serde_json::json;
 
 use self::scene::{Scene, Stage};
+use crate::databases::deadlines::with_enough_time;
 use crate::databases::shop::events;
 
 type Cause = fn(&Stage);
@@ -132,6 +133,43 @@ fn a_job_that_cannot_be_repeated_counts_as_started() {
     scene.assert_ends(&jobs, &[("completed", 1), ("dead", 1)], 0);
     for job in jobs {
         assert_eq!(events(&job, "started").len(), 1, "{job:#}");
+    }
+}
+
+#[test]
+fn a_job_that_has_lost_a_deadlock_no_longer_expires() {
+    for store in [StoreKind::Sqlite, StoreKind::Redis] {
+        let stage = Stage::new(&guest("acts"), store, DatabaseKind::Postgres);
+
+        with_enough_time(|ms| {
+            let scene = Scene::new(&stage, 1, WRITES, "");
+            let _runner = scene.here.runner(&[]);
+            let both = scene.url("/meet/both/2");
+            let pause = (ms / 1_000 + 1).to_string();
+            let ids = [("7", "8"), ("8", "7")].map(|(first, second)| {
+                let acts = json!([
+                    ["update", first],
+                    ["get", both],
+                    ["sleep", pause],
+                    ["update", second]
+                ]);
+                let enqueue = [
+                    "enqueue",
+                    "acts",
+                    &acts.to_string(),
+                    "--expires-in",
+                    &format!("{ms}ms"),
+                ];
+                scene.here.ok(&enqueue).trim().to_owned()
+            });
+
+            let jobs = ids.map(|id| scene.ended(&id));
+            let have_started = jobs.iter().all(|job| !events(job, "started").is_empty());
+            if have_started {
+                scene.assert_ends(&jobs, &[("completed", 1); 2], 0);
+            }
+            have_started
+        });
     }
 }
 

@@ -12,7 +12,7 @@ local function postpone(index, rid, record, look_ahead_ms)
 
   local job = stored(rid, record)
   if not job or meta_value(meta_in(job.options), 'hourhand.ordering_key')
-    or has_started(job.past) or has_expired(job) or not earlier_jobs(job)[1] then
+    or job.marks.started or has_expired(job) or not earlier_jobs(job)[1] then
     return false
   end
 

@@ -46,7 +46,7 @@ local function seen(gate)
   end
   local name, start = other_name(job), tonumber(string.match(entry, '^[^\31]*\31%a(' .. string.rep('%d', 16) .. ')') or '0')
   return { redis.call('ZLEXCOUNT', KEY.lines, from, to), due, oldest and digits(oldest) or '', name ~= '' and name or id_of(job),
-    job.kind, job_state(job), job.past.ran and 1 or 0, start > math.max(NOW_MS, job.due) and 1 or 0 }
+    job.kind, job_state(job), job.past.marks.ran and 1 or 0, start > math.max(NOW_MS, job.due) and 1 or 0 }
 end
 
 local reply = {}

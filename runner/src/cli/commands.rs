@@ -163,7 +163,7 @@ pub(super) enum CliCommand {
     Bench(Box<BenchArgs>),
     /// Estimate the memory, cores and runners that a number of jobs a day needs
     Plan(CapacityPlanArgs),
-    /// Copy everything from one store to another, or reopen the source
+    /// Copy everything from one store to another, reopen the source, or migrate a store
     #[command(subcommand)]
     Store(StoreCommand),
     /// Print a completion script for a shell

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_client::{AcceptedJob, Client};
-use hourhand_core::job::{DueTime, JobState, JobView, NewJob, OnConflict, facts};
+use hourhand_core::job::{DueTime, JobState, JobView, MarkChanges, NewJob, OnConflict, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
@@ -121,6 +121,7 @@ impl Site {
             let event = scope.spawn(event);
             eventually("the job is recalled", || beat().recalls.pop());
             let released = Settlement {
+                marks: MarkChanges::default(),
                 lease: held.lease,
                 lane: held.lane,
                 outcome: Outcome::Released { message: None },

@@ -141,7 +141,7 @@ fn the_attempt_that_commits_decides_the_result() {
         if kind != Sqlite {
             a_late_commit_of_a_lost_runner_counts(&shop);
         }
-        a_dead_letter_that_has_committed_completes(&mut shop);
+        a_job_that_has_committed_is_no_dead_letter(&mut shop);
     });
 }
 
@@ -230,8 +230,8 @@ fn a_late_commit_of_a_lost_runner_counts(shop: &Shop) {
     assert_eq!(shop.writes("child-of-late"), 1);
 }
 
-/// Three crashes in a row make a dead letter. The third comes after the commit.
-fn a_dead_letter_that_has_committed_completes(shop: &mut Shop) {
+/// Three crashes in a row make a dead letter, but not if the third comes after the commit.
+fn a_job_that_has_committed_is_no_dead_letter(shop: &mut Shop) {
     shop.configure("");
     let steps = [
         shop.write(),
@@ -247,16 +247,7 @@ fn a_dead_letter_that_has_committed_completes(shop: &mut Shop) {
     shop.gates.wait_for("fatal", 3);
     shop.crash_after_commit(runner, "fatal");
     let _runner = shop.runner();
-    assert_eq!(shop.here.job_in("fatal", "dead")["error"]["reason"], "lost");
-    assert_eq!(shop.writes("child-of-fatal"), 0);
-    assert!(
-        shop.here
-            .ok(&["job", "show", "fatal"])
-            .contains("may have done its work")
-    );
-
-    shop.here.ok(&["dead", "retry", "fatal"]);
-    shop.ended();
+    assert_eq!(shop.ended()["fatal"]["state"], "completed");
     assert_eq!(attempt_that_wrote(shop, "fatal"), "3");
     assert_eq!(
         (shop.writes("child-of-fatal"), shop.gates.arrivals("fatal")),

@@ -9,6 +9,7 @@ use hourhand_harness::waiting::eventually;
 mod fifth;
 mod first;
 mod fourth;
+mod migration;
 mod programs;
 mod second;
 mod tables;

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{ConcurrencyKey, DueTime, NewJob, Priority};
+use hourhand_core::job::{ConcurrencyKey, DueTime, MarkChanges, NewJob, Priority};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
     AttemptDetails, ClaimRequest, HeldSlots, IdRetention, Lane, LaneClaimRequest, Retention,
@@ -116,6 +116,7 @@ impl Site {
                 .expect("a claim");
             assert_eq!(claimed.jobs.len(), some.len());
             let run = AttemptDetails {
+                is_no_start: false,
                 started_us: claimed.now_us - us,
                 duration_us: us,
                 lateness_us: 0,
@@ -136,6 +137,7 @@ impl Site {
                 .into_iter()
                 .zip(some)
                 .map(|(claimed, outcome)| Settlement {
+                    marks: MarkChanges::default(),
                     lease: claimed.lease,
                     lane: claimed.lane,
                     outcome: outcome.clone(),

@@ -130,8 +130,15 @@ impl ReleaseFixture {
         }
     }
 
-    /// Starts a Redis with this dump and these options.
+    /// Starts a Redis with this dump and these options, and migrates it.
     pub fn redis(self, dump: &str, options: &[&str]) -> RestoredStore {
+        let restored = self.older_redis(dump, options);
+        Hourhand::new(&restored.store.url(), &[]).ok(&["store", "migrate"]);
+        restored
+    }
+
+    /// Like [`redis`](Self::redis), without the migration.
+    pub fn older_redis(self, dump: &str, options: &[&str]) -> RestoredStore {
         let directory = tempfile::tempdir().expect("a directory");
         self.copy(dump, &directory.path().join("dump.rdb"), &[]);
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{JobState, JobView, NewJob};
+use hourhand_core::job::{JobState, JobView, Mark, MarkChanges, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
@@ -351,6 +351,7 @@ impl<'a> ManualRunner<'a> {
 /// The settlement of a job that ran for 2 ms.
 pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
     let run = AttemptDetails {
+        is_no_start: false,
         started_us: job.due_ms * 1_000 + 250,
         duration_us: 2_000,
         lateness_us: 250,
@@ -362,6 +363,7 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
     };
 
     Settlement {
+        marks: MarkChanges::default(),
         lease: job.lease.clone(),
         lane: job.lane.clone(),
         outcome,
@@ -444,4 +446,11 @@ pub fn forged(lease: &Lease) -> Lease {
         token: lease.token + 1_000_000,
         ..lease.clone()
     }
+}
+
+/// A settlement of a runner that has learnt whether the job may have a receipt that nobody has looked for.
+pub fn with_doubt(claimed: &ClaimedJob, outcome: Outcome, is_unconfirmed: bool) -> Settlement {
+    let mut settlement = settlement(claimed, outcome);
+    settlement.marks.set(Mark::Unconfirmed, is_unconfirmed);
+    settlement
 }

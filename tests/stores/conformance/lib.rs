@@ -139,7 +139,7 @@ macro_rules! conformance {
                 runs_at_once_keep_a_bucket_within_its_bounds
                 a_bucket_may_grow_to_its_bounds_and_not_beyond
                 conflicts_in_a_row_wait_longer_each_time
-                a_copy_of_a_job_in_conflict_counts_anew
+                a_copy_of_a_job_in_conflict_keeps_its_count
                 reads_alone_are_checked_too
                 a_version_never_comes_back
                 changes_in_a_row_have_versions_of_their_own
@@ -203,7 +203,9 @@ macro_rules! conformance {
                 only_the_cancel_of_a_lost_job_with_receipts_is_deferred
                 a_cancel_is_immediate_again_after_a_later_attempt
                 a_reclaim_defers_a_cancel_even_in_the_last_attempt
-                a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third
+                a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_sixth
+                the_cancel_after_an_unanswered_commit_is_deferred
+                a_last_attempt_that_may_have_committed_ends_only_after_a_look_at_its_receipt
                 a_cancel_during_the_search_for_a_receipt_is_deferred
                 a_retry_ends_a_deferred_cancel
                 a_retry_ends_a_cancel_even_if_a_long_history_loses_the_retry
@@ -325,7 +327,6 @@ macro_rules! conformance {
                 warnings_are_counted_apart_from_the_message;
             operate::hidden:
                 a_requeue_stores_the_last_completion_however_long_the_history
-                a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped
                 the_facts_leave_an_edit_all_the_room_for_metadata
                 a_requeue_changes_nothing_else_in_a_record
                 a_completion_stores_that_its_result_was_not_kept

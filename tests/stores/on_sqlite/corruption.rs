@@ -153,13 +153,13 @@ const STATE: [Wound; 7] = [
 const TABLES: [Wound; 7] = [
     (
         "wrong-type",
-        "DROP INDEX finished; CREATE TABLE songs (title); CREATE INDEX Finished ON songs (title)",
+        "DROP INDEX ended; CREATE TABLE songs (title); CREATE INDEX Ended ON songs (title)",
     ),
     (
         "wrong-type",
         "DROP TABLE kept_by_lane; CREATE VIEW KEPT_BY_LANE AS SELECT 1",
     ),
-    ("wrong-type", "DROP INDEX finished"),
+    ("wrong-type", "DROP INDEX ended"),
     ("wrong-type", "DROP TABLE wakes"),
     ("wrong-type", "DROP TABLE state"),
     (

@@ -5,7 +5,7 @@ use hourhand_core::job::NewJob;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, EnqueueJobs, PruneJobs, Retention, Settlement};
 
-use crate::support::{assert_whole, beside, bytes_of, quick_store, tell};
+use crate::support::{assert_whole, beside, bytes_of, quick_store, stranger, tell};
 use conformance::fixture::{ManualRunner, job, settlement};
 
 const JOBS: usize = 30_000;
@@ -64,6 +64,10 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
     let mut prunes = 0;
     while bytes_of(&file) > 10 * MIB {
         store.prune().await.expect("pruned");
+        // So do heartbeats, which lead to a checkpoint. Only that shortens the file.
+        let checkpoint =
+            stranger(&file).query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
+        checkpoint.expect("a checkpoint");
         prunes += 1;
         assert!(prunes < 200, "{} bytes are left", bytes_of(&file));
     }

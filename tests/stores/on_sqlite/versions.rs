@@ -1,8 +1,12 @@
 //! Files of earlier versions: opening migrates them, and jobs continue.
 
+use std::path::Path;
+use std::time::Duration;
+
 use hourhand_core::effects::{HandlerEffects, JobProgress, StateChange, StateEffects};
 use hourhand_core::job::JobState;
 use hourhand_core::outcome::Outcome;
+use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
     ApiTokenStore, CountJobs, EnqueueDisposition, EnqueueJobs, HandlerStateStore, JobLogStore,
     KindMinuteCounts, LogWrite, MinuteCountStore, RepairStore, SessionId, SettleJobs, SettleReply,
@@ -10,7 +14,7 @@ use hourhand_store::{
 };
 use rusqlite::Connection;
 
-use crate::support::{assert_whole, close, store, stranger};
+use crate::support::{assert_whole, close, store};
 use conformance::fixture::{ManualRunner, id, job_ref, job_with_id, name, settlement, view};
 
 /// The tables as version 1 made them, and what each later version added. None of these files changes once it was used.
@@ -22,7 +26,7 @@ const LATER: [&str; 4] = [
     include_str!("../../../runner/crates/sqlite/src/migrations/schema_5.sql"),
 ];
 
-/// The content of a file of version 1: one job that waits, one that has failed once and has a log, one that has ended.
+/// The content of a file of version 1: one job that waits, one that was requeued and has a log, one that has ended.
 const CONTENT: &str = "
     INSERT INTO namespaces (ns, name) VALUES (1, 'faults');
     INSERT INTO queues (queue, ns, name, enqueued, completed, failed) VALUES (1, 1, 'a', 3, 1, 1);
@@ -35,36 +39,12 @@ const CONTENT: &str = "
     INSERT INTO ids (queue, id, record, ns) VALUES (1, 'waits', 1, 1), (1, 'retried', 2, 1), (1, 'done', 3, 1);
     INSERT INTO waiting VALUES (1, 2, 1700000000000, 1, 1, 0, 0), (1, 2, 1700000000001, 2, 2, 1, 0);
     INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, events, history) VALUES
-      (2, 'w', 1, 5, 0, 1700000000001, 2, 0, x'');
+      (2, 'w', 1, 5, 0, 1700000000001, 2, 2,
+       CAST(replace('29:R1|1000|500|1|r|h|completed||,19:E0|2000|requeued|||,', '|', char(31)) AS BLOB));
     INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, queue, ended_ms, bytes,
       forget_ms, events, history) VALUES (3, 'c', 1, 5, 0, 1700000000000, 3, 's', 1, 1, 1700000000002, 200, 4102444800000, 0, x'');
     INSERT INTO kept VALUES (1, 'c', 1, 200);
     INSERT INTO logs VALUES (2, 1, 'the first attempt');
-";
-
-/// The end of a job, as a program of an earlier version writes it.
-const ENDED_MEANWHILE: &str = "
-    UPDATE sequence SET last = 4;
-    INSERT INTO jobs (record, lane, id, given, priority, enqueued_ms, due_ms, source, payload) VALUES
-      (4, 1, 'ended', 1, 2, 1700000000000, 1700000000000, '', x'');
-    INSERT INTO ids (queue, id, record, ns) VALUES (1, 'ended', 4, 1);
-    INSERT OR REPLACE INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, queue, ended_ms, bytes,
-      expire_ms, forget_ms, result, events, history)
-      VALUES (4, 'd', 1, 5, 0, 1700000000000, 4, 's', 2, 1, 1700000000005, 300, NULL, 4102444800000, NULL, 0, x'');
-    INSERT INTO kept (queue, state, jobs, bytes) VALUES (1, 'd', 1, 300) ON CONFLICT DO UPDATE SET jobs = jobs + 1, bytes = bytes + 300;
-";
-
-/// The same by `hourhand store copy` of that version.
-const COPIED_MEANWHILE: &str = "
-    UPDATE sequence SET last = 5;
-    INSERT INTO jobs (record, lane, id, given, priority, enqueued_ms, due_ms, source, payload) VALUES
-      (5, 1, 'copied', 1, 2, 1700000000000, 1700000000000, '', x'');
-    INSERT INTO ids (queue, id, record, ns) VALUES (1, 'copied', 5, 1);
-    INSERT INTO kept (queue, state, jobs, bytes) VALUES (1, 'd', 1, 300) ON CONFLICT DO UPDATE SET jobs = jobs + 1, bytes = bytes + 300;
-    INSERT OR REPLACE INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, queue, ended_ms, bytes,
-      expire_ms, forget_ms, result, events, history)
-      VALUES (5, 'd', 1, 5, 0, 1700000000000, 5, 's', 3, 1, 1700000000006, 300, NULL, 4102444800000, NULL, 0, x'');
-    INSERT OR REPLACE INTO copies (ns, source, what, numbers) VALUES (1, 'other', '', '');
 ";
 
 #[tokio::test]
@@ -102,10 +82,8 @@ async fn a_file_of_version_5_is_opened_and_goes_on() {
     open_and_go_on(5).await;
 }
 
-async fn open_and_go_on(version: usize) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("jobs.db");
-    let client = Connection::open(&file).expect("opened");
+fn older_file(file: &Path, version: usize) -> Connection {
+    let client = Connection::open(file).expect("opened");
     client
         .execute_batch(&format!(
             "PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL; {VERSION_1} {CONTENT} {} \
@@ -113,8 +91,46 @@ async fn open_and_go_on(version: usize) {
             LATER[..version - 1].concat()
         ))
         .expect("a file of an earlier version");
-    // A program that has it open continues to work.
-    let old = stranger(&file);
+    client
+}
+
+#[tokio::test]
+async fn a_file_is_not_migrated_under_an_older_runner() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("jobs.db");
+    let client = older_file(&file, 5);
+    let heartbeat = r#"INSERT INTO sessions (ns, session, beat, beat_ms, runner, info)
+        VALUES (1, 's', 1, unixepoch() * 1000, 'web-1', '{"lease_ms":3600000}')"#;
+    client.execute_batch(heartbeat).expect("a session");
+
+    let options = SqliteOptions {
+        call_timeout: Duration::from_millis(50),
+        ..SqliteOptions::default()
+    };
+    let refusal = match SqliteStore::open(&file, &name("faults"), options) {
+        Ok(store) => store.counts().await.expect_err("a refusal"),
+        Err(refusal) => refusal,
+    };
+    assert!(
+        refusal
+            .to_string()
+            .contains("the runner web-1 still works on it"),
+        "{refusal}"
+    );
+
+    client
+        .execute_batch("UPDATE sessions SET beat_ms = beat_ms - 3600000")
+        .expect("a lost runner");
+    assert_eq!(
+        view(&store(&file), &id("waits")).await.state,
+        JobState::Ready
+    );
+}
+
+async fn open_and_go_on(version: usize) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("jobs.db");
+    let client = older_file(&file, version);
     let store_now = store(&file);
     assert_eq!(
         store_now.doctor(false).await,
@@ -129,7 +145,7 @@ async fn open_and_go_on(version: usize) {
     let version: u32 = client
         .query_row("PRAGMA user_version", [], |row| row.get(0))
         .expect("a version");
-    assert_eq!(version, 11);
+    assert_eq!(version, 12);
     let token = StoredApiToken {
         name: name("shop"),
         record: "{}".to_owned(),
@@ -163,14 +179,15 @@ async fn open_and_go_on(version: usize) {
             .text,
         "the first attempt"
     );
-    old.execute_batch(ENDED_MEANWHILE).expect("written");
-    assert_eq!(view(&store_now, &id("ended")).await.state, JobState::Dead);
-    assert_eq!(store_now.counts().await.expect("counts").queues[0].dead, 1);
-    assert_eq!(store_now.doctor(false).await, Ok(vec![]));
-    old.execute_batch(COPIED_MEANWHILE).expect("written");
-    assert_eq!(store_now.counts().await.expect("counts").queues[0].dead, 2);
-    assert_eq!(store_now.doctor(false).await, Ok(vec![]));
-    drop((old, client));
+    assert_eq!(
+        view(&store_now, &id("done")).await.state,
+        JobState::Completed
+    );
+    assert_eq!(
+        view(&store_now, &id("retried")).await.job.completed_us(),
+        1_500
+    );
+    drop(client);
 
     let mut hand = ManualRunner::new(&store_now, "s");
     let claimed = hand.claim(&["a"], 5).await;

@@ -99,7 +99,7 @@ const IDS: [Wound; 8] = [
         "double-id",
         &[
             &["HSET", "jobs", "00000000004444", "@urgent"],
-            &["SET", "seq", "9999"],
+            &["SET", "seq", "3:9999"],
         ],
     ),
     (
@@ -166,7 +166,7 @@ const NUMBERS: [Wound; 12] = [
         &[&["HSET", "meta", "stale", "some", "id_bytes", "few"]],
     ),
     ("counter", &[&["HSET", "meta", "record_max", "1"]]),
-    ("sequence", &[&["SET", "seq", "2"]]),
+    ("sequence", &[&["SET", "seq", "3:2"]]),
     ("sequence", &[&["DEL", "seq"]]),
     ("sequence", &[&["SET", "seq", "none"]]),
 ];

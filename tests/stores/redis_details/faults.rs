@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::NewJob;
+use hourhand_core::job::{MarkChanges, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
@@ -77,6 +77,7 @@ pub(crate) fn claim_of(
 
 pub(crate) fn completed(job: &ClaimedJob) -> Settlement {
     Settlement {
+        marks: MarkChanges::default(),
         lease: job.lease.clone(),
         lane: Lane {
             queue: job.job.queue.clone(),

@@ -592,20 +592,10 @@ async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
     let fixture = RedisFixture::start().await;
     let works = fixture.store();
     enqueue_all(works, &[job_with_id("a", "waits")]).await;
-    assert_eq!(
-        fixture.client().hget(key("meta"), "layout"),
-        Ok(None::<u64>),
-        "the first programs wrote none"
-    );
-    ManualRunner::new(works, "s").heartbeat().await;
-    let layout: u64 = fixture
-        .client()
-        .hget(key("meta"), "layout")
-        .expect("a runner writes it");
-    assert_eq!(layout, 1, "only shards need more");
+    assert_eq!(fixture.client().hget(key("meta"), "layout"), Ok(3));
     let _: () = fixture
         .client()
-        .hset(key("meta"), "layout", 3)
+        .hset(key("meta"), "layout", 4)
         .expect("set");
     let before = fixture.contents().await;
     let starts = fixture.connect_with(RedisOptions::default());
@@ -621,7 +611,7 @@ async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
                 Some(StoreError::Refused { message: text, .. }) => text,
                 other => panic!("{verb}: {other:?}"),
             };
-            let both = ["layout 3,", "up to 2:"];
+            let both = ["layout 4,", "up to 3:"];
             assert!(
                 both.iter().all(|number| told.contains(number)),
                 "{verb}: {told}"

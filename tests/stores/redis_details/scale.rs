@@ -9,7 +9,7 @@
 )]
 
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{DueTime, JobState, JobView, NewJob};
+use hourhand_core::job::{DueTime, JobState, JobView, MarkChanges, NewJob};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
@@ -138,6 +138,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
         };
         let claimed = store.claim(&request).await.expect("claimed");
         let run = AttemptDetails {
+            is_no_start: false,
             started_us: claimed.now_us,
             duration_us: 900,
             lateness_us: 300,
@@ -150,6 +151,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
         let settlements: Vec<Settlement> = (0..)
             .zip(claimed.jobs)
             .map(|(i, job)| Settlement {
+                marks: MarkChanges::default(),
                 effects: None,
                 receipt: job.receipt,
                 lease: job.lease,
@@ -361,12 +363,14 @@ async fn measure_redis_cpu_time_per_job() {
             .jobs
             .into_iter()
             .map(|job| Settlement {
+                marks: MarkChanges::default(),
                 effects: None,
                 receipt: job.receipt,
                 lease: job.lease,
                 lane: lane.clone(),
                 outcome: Outcome::Completed { result: None },
                 run: Some(AttemptDetails {
+                    is_no_start: false,
                     started_us: claimed.now_us,
                     duration_us: 900,
                     lateness_us: 300,

@@ -1,86 +1,66 @@
-//! Forms that earlier releases stored, and this one only reads.
+//! The migration of forms that earlier releases stored, and that no recorded store has.
 
-use hourhand_core::job::JobState;
+use hourhand_core::job::{JobState, Mark};
+use hourhand_redis::{MigrationStart, RedisMigration};
 use hourhand_store::{
-    ChangeJobs, FindJobs, IdRetention, JobChange, JobIdReservationStore, RepairStore, Settlement,
+    FindJobs, IdRetention, JobIdReservationStore, RepairStore, SettleReply, Settlement,
 };
-
 use redis::Commands;
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, key};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_marks_of_a_job_are_read_from_the_events_of_an_earlier_version_however_many() {
-    let fixture = RedisFixture::start().await;
-    let store = fixture.store();
-    enqueue_one(store, &job_with_id("a", "one")).await;
-    let run = "R1\x1f1\x1f1\x1f1\x1fr\x1fh\x1fsnoozed\x1f\x1f";
-    for (events, event, has_run) in [
-        (107, run, true),
-        (1002, "E0\x1f1\x1frescheduled\x1f\x1f\x1fby cli:R1", false),
-    ] {
-        let past = format!(
-            "w 0 0 0 1 00000000000001 0 0 0 - 0 {events}\n0:,{}:{event},",
-            event.len()
-        );
-        redis::cmd("HSET")
-            .arg(key("past"))
-            .arg("00000000000001")
-            .arg(past)
-            .exec(&mut fixture.client())
-            .expect("set");
-        assert_eq!(
-            store
-                .life(&job_ref("a", "one"))
-                .await
-                .expect("read")
-                .map(|life| life.has_run),
-            Some(has_run)
-        );
-    }
+const FIRST_RECORD: &str = "00000000000001";
+
+fn netstrings(events: &[&str]) -> String {
+    let netstring = |event: &&str| format!("{}:{},", event.len(), event.replace('|', "\x1f"));
+    events.iter().map(netstring).collect()
+}
+
+/// Gives the store the number of layout 1, and begins its migration.
+async fn begin(fixture: &RedisFixture) -> RedisMigration {
+    let mut client = fixture.client();
+    let sequence: String = client.get(key("seq")).expect("a sequence");
+    let () = client
+        .set(key("seq"), sequence.trim_start_matches("3:"))
+        .expect("set");
+    let () = client.hset(key("meta"), "layout", 1).expect("set");
+
+    let migration = fixture.migration();
+    let start = migration.begin().await;
+    assert!(matches!(start, Ok(MigrationStart::Begun(_))), "{start:?}");
+    migration
+}
+
+async fn migrate(fixture: &RedisFixture) {
+    let migration = begin(fixture).await;
+    migration.finish(drop).await.expect("a migration");
+    assert_eq!(migration.begin().await, Ok(MigrationStart::NotNeeded));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_facts_of_a_job_of_version_0_3_are_read_from_its_events() {
+async fn a_job_that_version_0_3_has_requeued_gets_the_time_of_its_completion() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     let id = enqueue_one(store, &job_with_id("a", "one")).await;
-    let mut hand = ManualRunner::new(store, "s");
-    let job = hand.claim_one("a").await;
-    hand.settle(&job, dead()).await;
-    // That version has completed the job, and retried it.
     let note = "its result of 5000 bytes was not kept";
-    let event =
-        format!("R1\x1f1000\x1f500\x1f1\x1fr\x1fh\x1fcompleted\x1f\x1f{note}; not enqueued: a/b");
-    let (mut client, rid) = (fixture.client(), format!("{:014}", job.lease.record));
-    let past: String = redis::cmd("HGET")
-        .arg(key("past"))
-        .arg(&rid)
-        .query(&mut client)
-        .expect("read");
-    let past = past.replacen("1\n0:,", &format!("2\n0:,{}:{event},", event.len()), 1);
-    redis::cmd("HSET")
-        .arg(key("past"))
-        .arg(&rid)
-        .arg(past)
-        .exec(&mut client)
+    let completed = format!("R1|1000|500|1|r|h|completed||{note}; not enqueued: a/b");
+    let events = netstrings(&[&completed, "E0|2000|requeued|||"]);
+    let past = format!("w 0 5 0 2 {FIRST_RECORD} 0 0 0 s 1 2\n0:,{events}");
+    let () = fixture
+        .client()
+        .hset(key("past"), FIRST_RECORD, past)
         .expect("set");
+
+    migrate(&fixture).await;
 
     let seen = view(store, &id).await;
     assert_eq!(
-        (
-            seen.history[2].completion.dropped_result_reason.as_deref(),
-            seen.history[2].reason
-        ),
-        (Some(note), None)
+        seen.history[2].completion.dropped_result_reason.as_deref(),
+        Some(note)
     );
-    assert_eq!(seen.job.completed_us(&seen.history, u64::MAX), 1_500);
-    store
-        .change(&[job_ref("a", "one")], JobChange::Requeue, "")
-        .await
-        .expect("requeued");
-    assert_eq!(hand.claim_one("a").await.job.completed_us(&[], 0), 1_500);
+    assert_eq!(seen.job.completed_us(), 1_500);
+    assert_eq!(seen.marks.get(Mark::RequeuedAt), 2_000);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,6 +85,8 @@ async fn an_id_that_version_0_6_marked_as_free_names_its_job_until_another_takes
         .hset(key("ids"), "a/x", marked)
         .expect("set");
 
+    migrate(&fixture).await;
+
     assert_eq!(state(store, &id("x")).await, JobState::Completed);
     assert_eq!(store.kept_ids(None, &id("x")).await, Ok(vec![]));
     assert_eq!(store.doctor(false).await, Ok(vec![]));
@@ -115,4 +97,110 @@ async fn an_id_that_version_0_6_marked_as_free_names_its_job_until_another_takes
     assert_eq!(earlier.result.as_deref(), Some(&b"first"[..]));
     assert_eq!(store.doctor(false).await, Ok(vec![]));
     assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_keeps_its_job_and_whether_that_has_started() {
+    for (zero, expected) in [("", JobState::Running), ("0", JobState::Ready)] {
+        let fixture = RedisFixture::start().await;
+        let store = fixture.store();
+        let id = enqueue_one(store, &job_with_id("a", "with - spaces 1")).await;
+        let mut hand = ManualRunner::new(store, "s");
+        let claimed = hand.claim_one("a").await;
+
+        let mut client = fixture.client();
+        let lease: String = client.hget(key("running"), FIRST_RECORD).expect("a lease");
+        let mut fields = Vec::from_iter(lease.splitn(10, ' ').map(str::to_owned));
+        fields.remove(8);
+        fields[7].insert_str(0, zero);
+        let () = client
+            .hset(key("running"), FIRST_RECORD, fields.join(" "))
+            .expect("set");
+
+        migrate(&fixture).await;
+
+        assert_eq!(state(store, &id).await, expected);
+        assert_eq!(store.doctor(false).await, Ok(vec![]));
+        assert_eq!(
+            hand.settle_all(&[settlement(&claimed, dead())]).await,
+            [SettleReply::Done]
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_on_its_way_to_another_shard_gets_its_marks() {
+    const POST: &str = r"
+        local more = cmsgpack.pack(ARGV[1], { [''] = '1' })
+        redis.call('ZADD', KEYS[1], ARGV[2], ARGV[2] .. ' 0 M ' .. #more .. '\n' .. more .. 'the record')";
+    const NUMBER: &str = "1799400000000001";
+
+    let entry_with = async |past: String, is_migrated: bool| {
+        let fixture = RedisFixture::start().await;
+        enqueue_one(fixture.store(), &job("a")).await;
+        let mut client = fixture.client();
+        let post = redis::Script::new(POST);
+        let () = post
+            .key(key("outbox"))
+            .arg(past)
+            .arg(NUMBER)
+            .invoke(&mut client)
+            .expect("an entry");
+
+        if is_migrated {
+            migrate(&fixture).await;
+        }
+        let entries: Vec<Vec<u8>> = client
+            .zrangebyscore(key("outbox"), NUMBER, NUMBER)
+            .expect("entries");
+        entries
+    };
+
+    let header = format!("w 1 5 0 2 {FIRST_RECORD} 0 0 0 s 1");
+    let old = format!(
+        "{header} 001\n0:,{}",
+        netstrings(&["R1|9|5|1|r|h|retry|error|no"])
+    );
+    let new = format!(
+        "{header} 1 ran,started,tried\n0:,{}",
+        netstrings(&["R1|9|5|1|r|h|retry|error|||||no"])
+    );
+    assert_eq!(entry_with(old, true).await, entry_with(new, false).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migration_that_begins_again_converts_nothing_twice() {
+    const JOBS: u64 = 700;
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let mut client = fixture.client();
+    let mut ids = Vec::new();
+    for record in 1..=JOBS {
+        ids.push(enqueue_one(store, &job("a")).await);
+        let events = netstrings(&["R1|9|5|1|r|h|retry|error|no"]);
+        let past = format!("w 1 5 0 2 {record:014} 0 0 0 s 1 001\n0:,{events}");
+        let () = client
+            .hset(key("past"), format!("{record:014}"), past)
+            .expect("set");
+    }
+
+    let interrupted = begin(&fixture).await;
+    let (entries, mut read) = tokio::sync::mpsc::unbounded_channel();
+    tokio::select! {
+        _ = interrupted.finish(|count| entries.send(count).expect("a receiver")) => panic!("the migration has one step"),
+        () = async { while read.recv().await == Some(0) {} } => {}
+    }
+
+    let migration = fixture.migration();
+    assert!(matches!(
+        migration.begin().await,
+        Ok(MigrationStart::Begun(JOBS))
+    ));
+    migration.finish(drop).await.expect("a migration");
+
+    for id in ids {
+        let seen = store.find(None, &id).await.expect("an answer").remove(0);
+        assert_eq!(seen.error.expect("a failure").message, "no");
+        assert_eq!(seen.marks.to_string(), "ran,started,tried");
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{Job, JobState, JobView, NewJob, OnConflict};
+use hourhand_core::job::{Job, JobMarks, JobState, JobView, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{EnqueueDisposition, EnqueueReply, StoreError};
 use parking_lot::Mutex;
@@ -181,6 +181,7 @@ fn insert_or_resolve_conflict(stored: &mut Vec<NewJob>, job: &NewJob) -> Enqueue
 
 fn ready_job_view(job: &NewJob) -> JobView {
     JobView {
+        marks: JobMarks::default(),
         job: Job {
             id: job.id.clone().expect("an id"),
             kind: job.kind.clone(),

@@ -86,7 +86,7 @@ impl CommandContext {
         )?)
     }
 
-    fn settings_of_existing_store(&self) -> Result<StoreSettings, ActionError> {
+    pub(crate) fn settings_of_existing_store(&self) -> Result<StoreSettings, ActionError> {
         let settings = StoreSettings::resolve(&self.layers)?;
         if let Some(file) = settings.missing_file() {
             let is_default = self.layers.find("store").is_none();

@@ -2,4 +2,5 @@
 
 pub mod copy;
 pub mod doctor;
+mod migrate;
 pub mod shards;

@@ -8,8 +8,9 @@ use anyhow::Context;
 use hourhand_client::{Spool, SpoolOptions};
 use hourhand_handlers::manifest::{OperatorSettings, RuntimeOperatorSettings};
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore};
-pub use hourhand_sqlite::copy_if_older;
+pub use hourhand_redis::{MigrationStart, RecentRunner, RedisMigration};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
+pub use hourhand_sqlite::{copy_if_older, is_older};
 use hourhand_store::{Store, StoreError};
 use hourhand_util::secret_source;
 
@@ -34,6 +35,31 @@ pub fn open_store_even_if_empty(settings: &StoreSettings) -> Result<Arc<dyn Stor
         ..redis_options(settings)
     };
     open(settings, options)
+}
+
+/// Like [`open_store_even_if_empty`], but also accepts a Redis that needs a migration. Only its server can be examined.
+///
+/// # Errors
+/// As [`open_store`].
+pub fn open_older_store(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
+    let options = RedisOptions {
+        skips_new_store_check: true,
+        accepts_older_layout: true,
+        ..redis_options(settings)
+    };
+    open(settings, options)
+}
+
+/// The migration of the configured store, which is in Redis.
+///
+/// # Errors
+/// When the URL cannot be used.
+pub fn open_redis_migration(settings: &StoreSettings) -> Result<RedisMigration, StoreError> {
+    RedisMigration::new(
+        &settings.url.redis,
+        &settings.namespace,
+        redis_options(settings),
+    )
 }
 
 /// Opens the configured store a second time: on Redis, with connections of its own.

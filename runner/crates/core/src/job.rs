@@ -14,6 +14,7 @@ mod deadline;
 pub mod facts;
 pub mod id_until;
 mod key;
+mod marks;
 pub mod notes;
 mod view;
 
@@ -22,6 +23,7 @@ pub use facts::{META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY, awaited};
 pub use id_until::IdReservation;
 pub use id_until::id_until;
 pub use key::{BATCH_BYTES_MAX, ConcurrencyKey, KEY_BYTES_MAX};
+pub use marks::{JobMarks, Mark, MarkChanges};
 pub use view::{BLOCKED, BlockedByKey, JobView, StoredProgress};
 
 /// Largest payload, in bytes.

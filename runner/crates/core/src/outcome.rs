@@ -231,11 +231,10 @@ pub struct HistoryEvent {
     pub completion: CompletionNote,
 }
 
-impl HistoryEvent {
-    /// Whether it shows an attempt, even one that was released or lost.
-    pub fn shows_attempt(&self) -> bool {
-        matches!(self.event.as_str(), "started" | "reclaimed")
-    }
+/// The events after the last stored step, the latest first.
+pub fn since_last_step(history: &[HistoryEvent]) -> impl Iterator<Item = &HistoryEvent> {
+    let latest_first = history.iter().rev();
+    latest_first.take_while(|event| event.event != "step")
 }
 
 /// The end of a text that [`capped`] has cut.

@@ -3,7 +3,6 @@
 
 pub mod answers;
 pub mod event;
-pub mod history;
 pub mod inbox;
 pub mod replay;
 pub mod stored;

@@ -16,3 +16,4 @@ pub(crate) mod sent_requests;
 pub(crate) mod start_check;
 pub(crate) mod stored_job;
 mod traces;
+mod unconfirmed;

@@ -1,14 +1,16 @@
-//! Ends a job that has expired or whose cancel is deferred, without starting new work for it.
+//! Ends a job that gets no further attempt, without starting new work for it: it has expired, or its cancel or its death has
+//! waited for a look at its receipt.
 
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use hourhand_core::clock::{boot_time, monotonic};
+use hourhand_core::job::Mark;
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{AttemptGrantsAndServices, SandboxAttemptReport};
 use hourhand_store::Settlement;
-use hourhand_store::work::unconfirmed::has_deferred_cancel;
+use hourhand_store::work::recovery::lost_letter_message;
 use hourhand_util::units::rfc3339;
 
 use crate::databases::attempt::{DatabaseBackedAttempt, receipt_database};
@@ -19,7 +21,7 @@ use crate::run::executor::JobExecutor;
 use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
 use crate::run::run_job::choose_version;
 use crate::run::start_check::{StartCheck, StartVerdict};
-use crate::run::stored_job::{read_job_views, read_lifecycle_flags};
+use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{build_guest_job, effective_limits};
 use crate::shared::random_unit;
@@ -35,25 +37,12 @@ impl StartCheck for StoppedJobCheck {
         executor: &'a Arc<JobExecutor>,
         job: &'a Arc<ActiveJob>,
     ) -> Option<BoxFuture<'a, StartVerdict>> {
-        let may_be_stopped = may_have_deferred_cancel(job)
-            || passed_deadline_ms(job).is_some()
-            || missed_start_by_ms(job).is_some();
-        if !may_be_stopped {
-            return None;
-        }
-
-        Some(Box::pin(async {
-            match find_stop_cause(executor, job).await {
-                Ok(None) => StartVerdict::Start,
-                Ok(Some(cause)) => StartVerdict::Settle(end_job(executor, job, cause).await),
-                Err(JobUnreadable) => StartVerdict::Settle(executor.retention.release(job)),
-            }
+        let cause = find_stop_cause(job)?;
+        Some(Box::pin(async move {
+            StartVerdict::Settle(end_job(executor, job, cause).await)
         }))
     }
 }
-
-/// The store doesn't answer, or has lost the job.
-struct JobUnreadable;
 
 /// Why a job gets no further attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,57 +50,63 @@ enum JobStopCause {
     /// The job was to start by this time, in milliseconds since 1970.
     Expired(u64),
     Cancelled,
+    /// Its last attempt has failed, or was lost.
+    Dying,
 }
 
 impl JobStopCause {
     /// The end of a job whose work is not done.
-    fn settlement(self, executor: &JobExecutor, job: &ActiveJob) -> Settlement {
-        match self {
+    async fn settlement(self, executor: &JobExecutor, job: &ActiveJob) -> Settlement {
+        let settlement = match self {
             Self::Expired(start_by_ms) => expired_settlement(executor, job, start_by_ms),
             Self::Cancelled => executor.settlement_without_run(job, Outcome::Cancelled),
-        }
+            Self::Dying => match read_last_failure(executor, job).await {
+                Some(outcome) => executor.settlement_without_run(job, outcome),
+                None => return executor.retention.release(job),
+            },
+        };
+
+        // There is no receipt, or none that can be found.
+        job.set_mark(Mark::Unconfirmed, false);
+        settlement
     }
 }
 
-/// Only the cancel of a job whose runner was lost is deferred.
-fn may_have_deferred_cancel(job: &ActiveJob) -> bool {
-    job.crashes > 0
+fn find_stop_cause(job: &ActiveJob) -> Option<JobStopCause> {
+    if job.marks.has(Mark::Cancelling) {
+        return Some(JobStopCause::Cancelled);
+    }
+    if job.marks.has(Mark::Dying) {
+        return Some(JobStopCause::Dying);
+    }
+
+    let missed_ms = passed_deadline_ms(job).or_else(|| missed_start_by_ms(job))?;
+    Some(JobStopCause::Expired(missed_ms))
 }
 
 /// The time by which `expires_in` wanted the job to start, if the claim came later. The stores compare
 /// in the same way: a job that was claimed in time keeps its id, so it must run.
 fn missed_start_by_ms(job: &ActiveJob) -> Option<u64> {
-    let is_first_attempt = job.attempt <= 1;
-    let start_by_ms = job.job.start_by_ms(job.due_ms, is_first_attempt)?;
+    let is_untouched = job.attempt <= 1 && job.marks.is_untouched();
+    let start_by_ms = job.job.start_by_ms(job.due_ms, is_untouched)?;
     (start_by_ms < job.taken_ms).then_some(start_by_ms)
 }
 
-async fn find_stop_cause(
-    executor: &JobExecutor,
-    job: &ActiveJob,
-) -> Result<Option<JobStopCause>, JobUnreadable> {
-    if may_have_deferred_cancel(job) {
-        let views = read_job_views(executor, job)
-            .await
-            .map_err(|_| JobUnreadable)?;
-        if views.iter().any(has_deferred_cancel) {
-            return Ok(Some(JobStopCause::Cancelled));
-        }
-    }
+/// The end of a dying job, with the error of its last attempt. `None` if the store doesn't answer, or has lost the job.
+async fn read_last_failure(executor: &JobExecutor, job: &ActiveJob) -> Option<Outcome> {
+    let view = read_job_views(executor, job).await.ok()?.pop()?;
 
-    if let Some(deadline_ms) = passed_deadline_ms(job) {
-        return Ok(Some(JobStopCause::Expired(deadline_ms)));
-    }
-
-    if let Some(start_by_ms) = missed_start_by_ms(job) {
-        let life = read_lifecycle_flags(executor, job)
-            .await
-            .ok_or(JobUnreadable)?;
-        if !life.has_run && !life.was_requeued {
-            return Ok(Some(JobStopCause::Expired(start_by_ms)));
+    let (reason, message) = match view.error {
+        Some(error) if error.reason != FailureReason::Lost => (error.reason, error.message),
+        lost => {
+            let cause = lost.map_or("its runner went away".to_owned(), |error| error.message);
+            (
+                FailureReason::Lost,
+                lost_letter_message(&cause, job.crashes),
+            )
         }
-    }
-    Ok(None)
+    };
+    Some(Outcome::Dead { reason, message })
 }
 
 /// Ends a stopped job. If it has a receipt, it completes. After a loss of data, even a first attempt
@@ -127,7 +122,7 @@ async fn end_job(
     let handler = if job.job.has_stepped() {
         match route_workflow_job(executor, job, &chosen).await {
             Some(Ok(route)) => route.handler,
-            Some(Err(_)) => return cause.settlement(executor, job),
+            Some(Err(_)) => return cause.settlement(executor, job).await,
             None => return executor.retention.release(job),
         }
     } else {
@@ -137,7 +132,7 @@ async fn end_job(
 
     let may_have_finished = receipt_database(&handler).is_some() || handler.has_steps;
     if !may_have_finished || job.job.event().is_some() {
-        return cause.settlement(executor, job);
+        return cause.settlement(executor, job).await;
     }
 
     let ending = finish_without_new_work(executor, job, &handler, cause);
@@ -175,7 +170,7 @@ async fn finish_without_new_work(
             finished = Some(run.finish(empty_report).await);
         }
     }
-    if finished.is_none() && cause != JobStopCause::Cancelled {
+    if finished.is_none() && matches!(cause, JobStopCause::Expired(_)) {
         finished = finish_expired_run(executor, job, handler)
             .await
             .map(FinalReport::ran);
@@ -183,17 +178,18 @@ async fn finish_without_new_work(
 
     let Some(FinalReport { mut report, source }) = finished else {
         return AttemptSettlement {
-            settlement: cause.settlement(executor, job),
+            settlement: cause.settlement(executor, job).await,
             step: None,
         };
     };
     if matches!(
         source,
-        ReportSource::NotStarted | ReportSource::Postponed(_)
+        ReportSource::NotStarted | ReportSource::Postponed { .. }
     ) {
         return released(executor, job);
     }
     send_result(job, &mut report);
+    job.set_mark(Mark::Unconfirmed, false);
 
     // If the receipts can't be read, an expired job becomes a dead letter: after a retry, `expires_in`
     // would no longer apply. A cancelled job doesn't, because a retry of all dead letters would run it.

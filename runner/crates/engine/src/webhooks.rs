@@ -2,6 +2,5 @@
 
 mod attempt;
 mod hooks;
-mod key;
 pub(crate) mod origins;
 mod rule;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{Job, JobState, JobView, Priority, StoredProgress};
+use hourhand_core::job::{Job, JobMarks, JobState, JobView, Priority, StoredProgress};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{AttemptFailure, FailureReason, HistoryEvent};
 use hourhand_handlers::which_serves::ServingVersionSource;
@@ -117,6 +117,7 @@ pub fn dead_job() -> JobView {
             attempt: 2,
             at_us: 1_796_115_601_002_000,
         }),
+        marks: JobMarks::default(),
         history: vec![HistoryEvent {
             at_us: 1_796_115_600_000_000,
             event: "enqueued".to_owned(),

@@ -30,6 +30,8 @@ pub use self::format::record::{RawJobData, read_view};
 use self::format::reply::into_text;
 use self::format::scripts::LuaScripts;
 pub use self::format::scripts::{LuaScriptMutation, script_texts};
+#[doc(hidden)]
+pub use self::maintain::migration::{MigrationStart, RecentRunner, RedisMigration};
 use self::shards::ShardWritePreconditions;
 pub use self::shards::{ClusterStore, SHARDS_MAX, ShardStatus, ShardingOverview};
 use self::work::prune;
@@ -62,6 +64,9 @@ pub struct RedisOptions {
     /// because this program only examines it.
     #[doc(hidden)]
     pub skips_new_store_check: bool,
+    /// Whether a store that needs a migration may be opened. Only the migration and the checks of the server work on it.
+    #[doc(hidden)]
+    pub accepts_older_layout: bool,
     /// How long the jobs that this program finishes keep their ids, and the total size limit of
     /// remembered ids, in bytes.
     #[doc(hidden)]
@@ -89,6 +94,7 @@ impl Default for RedisOptions {
             wait_replicas: None,
             accept_lossy_redis: false,
             skips_new_store_check: false,
+            accepts_older_layout: false,
             id_memory: IdRetention::default(),
             lease: None,
             is_second: false,
@@ -199,7 +205,9 @@ impl RedisStore {
         } else {
             ServerMode::Standalone
         };
-        let keys = Arc::new(RedisKeyNames::new(namespace, mode, shard));
+        let mut keys = RedisKeyNames::new(namespace, mode, shard);
+        keys.accepts_older_layout = options.accepts_older_layout;
+        let keys = Arc::new(keys);
         let logs_failovers = !options.is_second;
         // Other shards are empty until they get jobs, so shard 0 decides.
         let may_be_empty = options.skips_new_store_check || !keys.is_home_shard();

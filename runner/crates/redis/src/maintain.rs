@@ -5,3 +5,4 @@ pub(crate) mod erase;
 pub(crate) mod examine;
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod migration;

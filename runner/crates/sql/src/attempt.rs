@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_util::attempt_clock::AttemptClock;
 use tokio::sync::Mutex;
@@ -26,13 +25,7 @@ use crate::{
 /// while transactions were short.
 const START_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Why a job's history cannot be read from the store now.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct JobHistoryReadError(pub String);
-
 /// The job that an attempt writes a receipt for.
-#[async_trait]
 pub trait JobWithReceipt: Send + Sync {
     /// The job's kind.
     fn kind(&self) -> &Name;
@@ -51,10 +44,10 @@ pub trait JobWithReceipt: Send + Sync {
     fn is_leased(&self) -> bool;
 
     /// Whether the job had completed with this outcome before this attempt. Then an operator wants it to run again.
-    ///
-    /// # Errors
-    /// When the store cannot be asked.
-    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryReadError>;
+    fn has_completed_with(&self, outcome: &[u8]) -> bool;
+
+    /// Records whether the job may have a receipt that nobody has looked for.
+    fn set_unconfirmed(&self, is_unconfirmed: bool);
 }
 
 /// One attempt of a job, as its databases see it.

@@ -28,7 +28,7 @@ mod value;
 mod verdict;
 
 pub use address::{DatabaseHostAndName, DatabaseUrl, ServerConnectOptions, SqlDialect};
-pub use attempt::{DatabaseAttempt, JobHistoryReadError, JobWithReceipt};
+pub use attempt::{DatabaseAttempt, JobWithReceipt};
 pub use database::{Database, DatabaseRegistry};
 pub use error::{
     DatabaseOutage, DatabaseSettingError, DbError, RefusedStatementError, SqlCallError,

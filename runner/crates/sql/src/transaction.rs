@@ -117,7 +117,7 @@ impl AttemptTransaction {
             let receipt = self.job.as_ref().map(|job| job.receipt());
             error = match self.slot.begin(receipt, first).await {
                 Ok(rows) => {
-                    self.is_receipt_absent = true;
+                    self.set_receipt_absent(true);
                     self.idle_since = Some(monotonic());
                     return Ok(rows);
                 }
@@ -135,6 +135,13 @@ impl AttemptTransaction {
         }
 
         Err(StatementError::classify(&self.database, error))
+    }
+
+    fn set_receipt_absent(&mut self, is_certain: bool) {
+        self.is_receipt_absent = is_certain;
+        if let Some(job) = &self.job {
+            job.set_unconfirmed(!is_certain);
+        }
     }
 
     /// Ends the attempt with the job's receipt. Returns `Ok` if that is gone, or belongs to a completed run.
@@ -156,11 +163,8 @@ impl AttemptTransaction {
             Err(error) => return Err(to_verdict(error)),
         };
 
-        let is_requeued = job
-            .has_completed_with(&outcome)
-            .await
-            .map_err(|error| DatabaseAttemptVerdict::Wait(error.to_string()))?;
-        if !is_requeued {
+        if !job.has_completed_with(&outcome) {
+            job.set_unconfirmed(false);
             return Err(DatabaseAttemptVerdict::AlreadyCommitted(outcome));
         }
 
@@ -222,7 +226,7 @@ impl AttemptTransaction {
 
         if let SqlDriverError::ConnectionLost(_) = error {
             // Only the receipt shows whether the transaction has committed.
-            self.is_receipt_absent = false;
+            self.set_receipt_absent(false);
             self.check_for_receipt()
                 .await
                 .map_err(DatabaseAttemptVerdict::after_unanswered_commit)?;

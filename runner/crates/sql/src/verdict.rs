@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
-
 use crate::{Database, DatabaseOutage, DbError, SqlDriverError};
 
 /// An outcome of an attempt that overrides the handler's.
@@ -54,7 +52,7 @@ impl DatabaseAttemptVerdict {
         | Self::Conflict(reason)
         | Self::Failed(reason) = &mut self
         {
-            reason.push_str(MAY_HAVE_COMMITTED_NOTE);
+            reason.push_str("; it may have committed");
         }
         self
     }

@@ -33,13 +33,14 @@ use hourhand_store::{IdRetention, Store, StoreError};
 
 pub use self::file::closing::close_all_stores;
 use self::file::database::{NeedsFsync, StoreDatabase};
-pub use self::file::open::copy_if_older;
+pub use self::file::open::{copy_if_older, is_older};
 use self::file::tx::IDENTITY_LENGTH;
 use self::file::{errors, files};
 use self::work::prune;
 
 mod file;
 mod maintain;
+mod migrations;
 mod operate;
 mod records;
 pub mod spool;

@@ -14,6 +14,8 @@ pub enum StoreErrorCause {
     SlotMoving,
     /// The call did not run, because the map of shards has changed.
     ShardChanged,
+    /// The store has the format of an earlier version, and needs `hourhand store migrate`.
+    OlderFormat,
 }
 
 /// Why a call of a store failed.
@@ -81,7 +83,9 @@ impl StoreError {
                     cause: Some(cause),
                 }
             }
-            StoreErrorCause::SlotMoving | StoreErrorCause::ShardChanged => Self::NotReady {
+            StoreErrorCause::SlotMoving
+            | StoreErrorCause::ShardChanged
+            | StoreErrorCause::OlderFormat => Self::NotReady {
                 message,
                 cause: Some(cause),
             },

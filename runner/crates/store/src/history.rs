@@ -1,35 +1,26 @@
 //! The stored history of a job, and the `JobView` that is derived from it.
 //!
-//! Events are stored as text. Parsing never fails: it skips damaged events.
+//! Events are only shown: rules read the job's marks. They are stored as text. Parsing never fails: it skips damaged events.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::StoredProgress;
-use hourhand_core::job::notes::{CompletionNote, WARNINGS_NOTE};
-use hourhand_core::job::{Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT};
+use hourhand_core::job::notes::CompletionNote;
+use hourhand_core::job::{Job, JobMarks, JobState, JobView, MAX_ATTEMPTS_DEFAULT};
 use hourhand_core::outcome::{
     AttemptFailure, FailureReason, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome,
 };
 
-use self::cpu::{CpuAsZeros, CpuInReason};
 use super::Settlement;
 use crate::operate::change::CANCELLING;
 
-mod cpu;
-
 /// Separates the parts of an event.
-const SEPARATOR: char = '\u{1f}';
-/// Encloses the summary of a workflow's steps at the start of a reason. JSON never has this character.
-const SUMMARY_MARK: char = '\u{1e}';
+pub(crate) const SEPARATOR: char = '\u{1f}';
 /// The reason of a completion whose result was not kept. It is no [`FailureReason`].
-const REASON_RESULT_DROPPED: &str = "unkept";
-/// Stands between the reason of a completion and the number of warnings in its log.
-const WARNINGS_MARKER: &str = "+warnings=";
-/// The reason of a snooze that is a step.
-const REASON_STEP: &str = "step";
+pub(crate) const REASON_RESULT_DROPPED: &str = "unkept";
 /// Room for the event of a plain completion, so that it takes one allocation.
 const EVENT_BYTES_USUAL: usize = 128;
 /// The most events in a history: the first and the last ones.
@@ -51,7 +42,6 @@ pub enum StoredHistoryEvent {
         message: Option<String>,
         cpu: Option<CpuUsage>,
         completion: CompletionNote,
-        is_step: bool,
         /// The steps of a completed run.
         summary: Option<String>,
     },
@@ -94,6 +84,7 @@ pub struct JobHistory {
     /// The last lease that was settled; `None` before the first, and after a reclaim.
     pub settled: Option<LeaseSessionAndToken>,
     pub result: Bytes,
+    pub marks: JobMarks,
     pub events: Vec<StoredHistoryEvent>,
 }
 
@@ -159,7 +150,7 @@ pub fn read_event(bytes: &[u8]) -> Option<StoredHistoryEvent> {
 }
 
 fn parse_attempt_event(text: &str) -> Option<StoredHistoryEvent> {
-    let parts: Vec<&str> = text.splitn(9, SEPARATOR).collect();
+    let parts: Vec<&str> = text.splitn(13, SEPARATOR).collect();
     let [
         attempt,
         started,
@@ -169,28 +160,24 @@ fn parse_attempt_event(text: &str) -> Option<StoredHistoryEvent> {
         handler,
         outcome,
         reason,
+        cpu,
+        core_wait,
+        warnings,
+        summary,
         message,
     ] = parts[..]
     else {
         return None;
     };
 
-    let (summary, reason) = split_summary(reason);
-    let zeros = CpuAsZeros::read(started, duration, lateness);
-    let cpu = CpuInReason::decode(reason).or_else(|| zeros.decode());
-    let (reason, warnings) = match reason.split_once(WARNINGS_MARKER) {
-        Some((reason, count)) => (reason, count.parse().ok()),
-        None if outcome == "completed" => (reason, warnings_of_0_4(message)),
-        None => (reason, None),
-    };
-    // Version 0.3 writes no reason, only the note.
-    let is_unkept = outcome == "completed"
-        && (reason == REASON_RESULT_DROPPED || message.starts_with("its result of "));
+    let cpu = cpu.parse().ok().zip(core_wait.parse().ok());
     // Further notes may follow in the message.
-    let first_note = message.split("; ").next().filter(|_| is_unkept);
+    let first_note = message.split("; ").next();
     let completion = CompletionNote {
-        dropped_result_reason: first_note.and_then(non_empty),
-        warnings: warnings.unwrap_or(0),
+        dropped_result_reason: first_note
+            .filter(|_| reason == REASON_RESULT_DROPPED)
+            .and_then(non_empty),
+        warnings: warnings.parse().unwrap_or(0),
     };
 
     Some(StoredHistoryEvent::Run {
@@ -203,22 +190,13 @@ fn parse_attempt_event(text: &str) -> Option<StoredHistoryEvent> {
         outcome: outcome.to_owned(),
         reason: reason.parse().ok(),
         message: non_empty(message),
-        cpu,
+        cpu: cpu.map(|(cpu_us, core_wait_us)| CpuUsage {
+            cpu_us,
+            core_wait_us,
+        }),
         completion,
-        is_step: reason == REASON_STEP,
-        summary: summary.map(str::to_owned),
+        summary: non_empty(summary),
     })
-}
-
-/// The summary in a stored reason, and the rest of the reason.
-fn split_summary(reason: &str) -> (Option<&str>, &str) {
-    let parts = reason
-        .strip_prefix(SUMMARY_MARK)
-        .and_then(|rest| rest.split_once(SUMMARY_MARK));
-    match parts {
-        Some((summary, rest)) => (Some(summary), rest),
-        None => (None, reason),
-    }
 }
 
 fn parse_other_event(text: &str) -> Option<StoredHistoryEvent> {
@@ -235,13 +213,6 @@ fn parse_other_event(text: &str) -> Option<StoredHistoryEvent> {
         reason: reason.parse().ok(),
         message: non_empty(message),
     })
-}
-
-/// Version 0.4 has the number of warnings only in the first or second part of a completion's
-/// message.
-fn warnings_of_0_4(message: &str) -> Option<u64> {
-    let mut parts = message.split("; ").take(2);
-    parts.find_map(|part| part.strip_prefix(WARNINGS_NOTE)?.parse().ok())
 }
 
 /// Removes one netstring, `LENGTH:TEXT,`, from the front of `bytes`, and returns its text.
@@ -342,6 +313,7 @@ fn view_at_enqueue(job: Job, due_ms: u64) -> JobView {
         error: None,
         result: None,
         progress: None,
+        marks: JobMarks::default(),
         history: vec![enqueued_event(&job)],
         blocked: None,
         job,
@@ -391,6 +363,7 @@ fn apply_history(view: &mut JobView, history: &JobHistory) {
     view.attempt = history.attempt;
     view.crashes = history.crashes;
     view.due_ms = history.due_ms;
+    view.marks = history.marks.clone();
     if history.max_attempts > 0 {
         view.max_attempts = history.max_attempts;
     }
@@ -434,7 +407,6 @@ fn apply_attempt_event(view: &mut JobView, event: &StoredHistoryEvent) {
         message,
         cpu,
         completion,
-        is_step,
         ..
     } = event
     else {
@@ -484,7 +456,7 @@ fn apply_attempt_event(view: &mut JobView, event: &StoredHistoryEvent) {
         ..new_event(ended_us, outcome)
     });
 
-    if outcome == "completed" || *is_step {
+    if outcome == "completed" || outcome == "step" {
         view.error = None;
     } else if let Some(reason) = reason {
         view.error = Some(failure(*reason, message, *attempt, ended_us));
@@ -563,8 +535,13 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
     let run = settlement.run.as_ref();
     let note = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
 
-    let mut summary = String::new();
-    let completion;
+    let completion = run
+        .map(|run| &run.completion)
+        .filter(|_| outcome.is_completion());
+    let completion_message = completion
+        .and_then(CompletionNote::message)
+        .unwrap_or_default();
+
     let (reason, message) = match outcome {
         Outcome::Retry {
             reason, message, ..
@@ -573,26 +550,21 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
         Outcome::Completed { .. } | Outcome::EventCompleted { .. } => {
-            if let Some(steps) = run.and_then(|run| run.steps_summary.as_ref()) {
-                summary = format!("{SUMMARY_MARK}{steps}{SUMMARY_MARK}");
-            }
-
-            let has_result = outcome.result().is_some();
-            completion = run
-                .map(|run| completion_reason_and_message(&run.completion, has_result))
-                .unwrap_or_default();
-            let (reason, message) = &completion;
-            (reason.as_str(), message.as_str())
+            let is_dropped = completion.is_some_and(|note| note.dropped_result_reason.is_some())
+                && outcome.result().is_none();
+            let reason = if is_dropped {
+                REASON_RESULT_DROPPED
+            } else {
+                ""
+            };
+            (reason, completion_message.as_str())
         }
-        Outcome::Step { .. } => (REASON_STEP, note),
-        Outcome::Snoozed { .. } | Outcome::Cancelled => ("", note),
+        Outcome::Step { .. } | Outcome::Snoozed { .. } | Outcome::Cancelled => ("", note),
     };
 
     let is_silent = matches!(outcome, Outcome::Released { message: None });
     let word = match outcome {
         _ if is_silent => "",
-        // The stored history has no words of its own for steps and events.
-        Outcome::Step { .. } => "snoozed",
         Outcome::EventCompleted { .. } => "completed",
         _ => outcome.as_str(),
     };
@@ -603,42 +575,65 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         return format!("E{word}{SEPARATOR}{SEPARATOR}{reason}{SEPARATOR}{message}");
     };
 
-    // The reason of any other event is compared as a whole.
-    let is_reason_free = word == "completed" && !reason.starts_with(REASON_RESULT_DROPPED);
-    let cpu = CpuInReason(settlement.cpu.filter(|_| is_reason_free));
-    let zeros = match settlement.cpu {
-        Some(usage) if !is_reason_free => CpuAsZeros::encode(usage),
-        _ => CpuAsZeros::default(),
+    let event = AttemptEventFields {
+        started_us: run.started_us,
+        duration_us: run.duration_us,
+        lateness_us: run.lateness_us,
+        runner: &plain(&run.runner),
+        handler: &plain(&run.handler),
+        outcome: word,
+        reason,
+        cpu: settlement.cpu,
+        warnings: completion.map_or(0, |note| note.warnings),
+        summary: completion
+            .and(run.steps_summary.as_deref())
+            .unwrap_or_default(),
+        message,
     };
-
-    let runner = plain(&run.runner);
-    let handler = plain(&run.handler);
     let mut text = String::with_capacity(EVENT_BYTES_USUAL);
     // Writing to a `String` can't fail.
-    let _ = write!(
-        text,
-        "R{}{}{SEPARATOR}{}{}{SEPARATOR}{}{}{SEPARATOR}{runner}{SEPARATOR}{handler}{SEPARATOR}\
-         {word}{SEPARATOR}{summary}{cpu}{reason}{SEPARATOR}{message}",
-        zeros.started,
-        run.started_us,
-        zeros.duration,
-        run.duration_us,
-        zeros.lateness,
-        run.lateness_us
-    );
+    let _ = write!(text, "R{event}");
     text
 }
 
-/// The reason and the message of a completion's event.
-fn completion_reason_and_message(note: &CompletionNote, has_result: bool) -> (String, String) {
-    let mut reason = String::new();
-    if note.dropped_result_reason.is_some() && !has_result {
-        reason.push_str(REASON_RESULT_DROPPED);
+/// The fields of an attempt's event after its number. It displays as they are stored.
+pub(crate) struct AttemptEventFields<'a> {
+    pub(crate) started_us: u64,
+    pub(crate) duration_us: u64,
+    pub(crate) lateness_us: u64,
+    pub(crate) runner: &'a str,
+    pub(crate) handler: &'a str,
+    pub(crate) outcome: &'a str,
+    pub(crate) reason: &'a str,
+    pub(crate) cpu: Option<CpuUsage>,
+    pub(crate) warnings: u64,
+    /// JSON, which has no control characters.
+    pub(crate) summary: &'a str,
+    pub(crate) message: &'a str,
+}
+
+impl fmt::Display for AttemptEventFields<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for number in [self.started_us, self.duration_us, self.lateness_us] {
+            write!(f, "{number}{SEPARATOR}")?;
+        }
+        for text in [self.runner, self.handler, self.outcome, self.reason] {
+            write!(f, "{text}{SEPARATOR}")?;
+        }
+
+        let optional_numbers = [
+            self.cpu.map(|usage| usage.cpu_us),
+            self.cpu.map(|usage| usage.core_wait_us),
+            (self.warnings > 0).then_some(self.warnings),
+        ];
+        for number in optional_numbers {
+            if let Some(number) = number {
+                write!(f, "{number}")?;
+            }
+            f.write_char(SEPARATOR)?;
+        }
+        write!(f, "{}{SEPARATOR}{}", self.summary, self.message)
     }
-    if note.warnings > 0 {
-        reason = format!("{reason}{WARNINGS_MARKER}{}", note.warnings);
-    }
-    (reason, note.message().unwrap_or_default())
 }
 
 /// Replaces control characters in a name with `?`, because they separate fields.

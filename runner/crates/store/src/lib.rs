@@ -21,9 +21,7 @@ pub use self::operate::batches::{
     BatchQuery, BatchSnapshot, BatchState, DeleteBatchOutcome, LAST_JOBS_SHOWN,
 };
 pub use self::operate::change::JobChange;
-pub use self::operate::change_outcome::{
-    JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, PurgeProgress,
-};
+pub use self::operate::change_outcome::{JobChangeOutcome, JobRef, PurgeProgress};
 pub use self::operate::counts::{
     BacklogsByLane, JobCountWithOldestTime, LISTED_MAX, LaneBacklog, NamespaceCounts,
     QueueAndLaneCounts, QueueCounts, QueueSelection, WaitingJobCountsByLane,
@@ -74,6 +72,7 @@ mod error;
 pub mod history;
 mod lane;
 pub mod maintain;
+pub mod migration;
 pub mod operate;
 pub mod records;
 pub mod run;

@@ -15,9 +15,8 @@ use hourhand_core::names::{JobId, Name};
 use self::counts::DueJobsByMinute;
 use crate::{
     BatchQuery, BatchSnapshot, DeleteBatchOutcome, InspectJobKeys, JobAmendment, JobChange,
-    JobChangeOutcome, JobListQuery, JobRanOrRequeuedFlags, JobRef, NamespaceCounts, Page,
-    PurgeProgress, QueueAndLaneCounts, QueueSelection, ReservedJobId, Retention,
-    RunnerSessionStore, StoreError,
+    JobChangeOutcome, JobListQuery, JobRef, NamespaceCounts, Page, PurgeProgress,
+    QueueAndLaneCounts, QueueSelection, ReservedJobId, Retention, RunnerSessionStore, StoreError,
 };
 
 /// The role of a store for operators: it finds, counts and changes jobs, and lists runners.
@@ -56,9 +55,6 @@ pub trait FindJobs: Send + Sync {
 
     /// A page of jobs.
     async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError>;
-
-    /// Whether a job has ever run or been requeued; `None` if the job does not exist.
-    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError>;
 
     /// The batch that a last job waits for, or would wait for after a requeue. `None` once the job has that batch's final
     /// counts, and for any other job.

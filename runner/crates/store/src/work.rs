@@ -11,7 +11,6 @@ pub(crate) mod retention;
 pub mod session;
 pub(crate) mod settlement;
 pub mod skipped_children;
-pub mod unconfirmed;
 pub(crate) mod wake;
 
 use async_trait::async_trait;

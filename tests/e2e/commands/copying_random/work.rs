@@ -3,7 +3,7 @@
 use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{
-    ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict, Priority,
+    ConcurrencyKey, DueTime, IdReservation, JobState, MarkChanges, NewJob, OnConflict, Priority,
 };
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::{FailureReason, Outcome};
@@ -252,6 +252,7 @@ impl World {
                 self.places[side].completed.insert(serial_of(&job.job));
             }
             let run = AttemptDetails {
+                is_no_start: false,
                 started_us: claimed.now_us,
                 duration_us: 1,
                 lateness_us: 1,
@@ -263,6 +264,7 @@ impl World {
             };
             let remembers = IdRetention::default();
             let settlement = Settlement {
+                marks: MarkChanges::default(),
                 lease: job.lease,
                 lane: job.lane,
                 outcome,

@@ -98,14 +98,21 @@ fn settings_manifests_schedules_and_cases_mean_the_same() {
     });
 }
 
+pub(super) const ENQUEUE_SCRIPT: &str = include_str!("../../../../lua/enqueue.lua");
+
 /// Enqueues one job of the kind `echo`, as docs/reference/protocol.md describes it.
-fn enqueue_by_script(store: &RedisServer, id: &str, pair: Option<Pair<'_>>) {
+pub(super) fn enqueue_by_script(
+    store: &RedisServer,
+    script: &str,
+    id: &str,
+    pair: Option<Pair<'_>>,
+) -> redis::RedisResult<()> {
     let has_key = matches!(pair, Some((ORDERING_KEY, _)));
     let protocol = if has_key { "2" } else { "1" };
     let lane = if has_key { "echo.-" } else { "echo" };
     let meta = pair.map_or_else(String::new, |pair| json!([pair]).to_string());
 
-    let script = redis::Script::new(&SIXTH.text("enqueue.lua"));
+    let script = redis::Script::new(script);
     let mut call = script.prepare_invoke();
     for name in [
         "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs", "once:",
@@ -123,14 +130,13 @@ fn enqueue_by_script(store: &RedisServer, id: &str, pair: Option<Pair<'_>>) {
     call.arg(&[protocol, "ab3de", "", "1", "echo", lane]);
     call.arg(&["1", id, "", "", "", "", "", &meta, "a program", "", PAYLOAD]);
 
-    let answer: Vec<String> = call
-        .invoke(&mut store.client())
-        .expect("the script accepts the job");
+    let answer: Vec<String> = call.invoke(&mut store.client())?;
     assert_eq!(answer[..2], ["created", id]);
+    Ok(())
 }
 
 #[test]
-fn a_program_with_the_released_script_enqueues() {
+fn a_program_of_the_release_enqueues_with_todays_script() {
     let store = RedisServer::start();
     let here = Hourhand::new(&store.url(), &["echo"]);
     let key = Some((ORDERING_KEY, "k"));
@@ -142,10 +148,10 @@ fn a_program_with_the_released_script_enqueues() {
     ];
 
     for (id, pair, state) in jobs {
-        enqueue_by_script(&store, id, pair);
+        enqueue_by_script(&store, ENQUEUE_SCRIPT, id, pair).expect("a job");
         assert_eq!(here.job(id)["state"], state, "{id}");
     }
-    enqueue_by_script(&store, "too-late", Some((DEADLINE, "@1")));
+    enqueue_by_script(&store, ENQUEUE_SCRIPT, "too-late", Some((DEADLINE, "@1"))).expect("a job");
 
     let _runner = here.runner(&[]);
     for (id, ..) in jobs {

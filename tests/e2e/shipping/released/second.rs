@@ -56,7 +56,7 @@ fn stored_tokens_get_the_answers_that_they_got(on: StoreKind) {
 
 #[test]
 fn jobs_in_shards_keep_their_ids_and_run() {
-    let stored = SECOND.redis(
+    let stored = SECOND.older_redis(
         "shards.rdb",
         &["--cluster-enabled", "yes", "--cluster-port", ""],
     );
@@ -68,6 +68,7 @@ fn jobs_in_shards_keep_their_ids_and_run() {
     node.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
     node.wait_for_slots();
     let here = SECOND.deployment(&node.url());
+    here.ok(&["store", "migrate"]);
     SECOND.assert_answers(&here, "shards");
 
     here.ok(&["queue", "resume", "orders"]);

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use hourhand_core::job::{DueTime, JobState, JobView, NewJob, Priority};
+use hourhand_core::job::{DueTime, JobState, JobView, Mark, NewJob, Priority};
 use hourhand_core::outcome::FailureReason;
 use hourhand_store::maintain::copy::{
     CopyBaseline, CopyItem, CopyOptions, CopyPlan, CopyWriter, ExportedJob, ImportWrite,
@@ -11,12 +11,11 @@ use hourhand_store::maintain::copy::{
 use hourhand_store::{
     AttemptLog, ChangeJobs, CountJobs, EnqueueDisposition, EnqueueJobs, ExportJobs, ExportedItem,
     FindJobs, HandlerStateStore, ImportJobs, ImportOutcome, JobChange, JobListQuery, JobRef,
-    ManageQueues, ReclaimJobs, RepairStore, Store, StoreError,
+    LostRunner, ManageQueues, ReclaimJobs, RepairStore, Store, StoreError,
 };
 
 use crate::fixture::*;
 use crate::maintain::doctor::populate;
-use crate::work::cancels::lose_runner;
 
 /// Everything that a store exports.
 pub async fn export_all(store: &dyn Store) -> Vec<ExportedItem> {
@@ -443,8 +442,9 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     assert_eq!(leases(&to).await, []);
     for (text, state, attempt, crashes) in [
         ("ran", JobState::Ready, 1, 1),
-        ("only", JobState::Dead, 1, 1),
-        ("pill", JobState::Dead, 3, 3),
+        // They die unless they have a receipt.
+        ("only", JobState::Ready, 0, 1),
+        ("pill", JobState::Ready, 2, 3),
         ("held", JobState::Scheduled, 0, 0),
         // Its cancel is deferred.
         ("stopped", JobState::Ready, 1, 1),
@@ -464,10 +464,19 @@ pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
             .collect();
         assert_eq!(runners, vec!["host:lost"; crashes as usize], "{text}");
     }
+    for text in ["only", "pill"] {
+        assert!(view(&to, &id(text)).await.marks.has(Mark::Dying), "{text}");
+    }
     let lost = view(&to, &id("only")).await.error.map(|error| error.reason);
     assert_eq!(lost, Some(FailureReason::Lost));
     // A reclaim of kinds with receipts has the same result.
-    lose_runner(from).await;
+    let with_receipts = LostRunner {
+        kinds_with_receipts: ["a", "pill"].map(name).into(),
+        ..LostRunner::default()
+    };
+    from.reclaim(&leases(from).await, None, KEEP, &with_receipts)
+        .await
+        .expect("reclaimed");
     for text in ["ran", "only", "pill", "held", "stopped"] {
         let (copied, reclaimed) = (view(&to, &id(text)).await, view(from, &id(text)).await);
         assert_eq!(

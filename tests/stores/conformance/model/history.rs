@@ -136,11 +136,7 @@ impl JobHistory {
             Outcome::Snoozed { .. } | Outcome::Step { .. } => (None, run.note.clone()),
             _ => reason_of(outcome),
         };
-        let word = match outcome {
-            Outcome::Step { .. } => "snoozed",
-            _ => outcome.as_str(),
-        };
-        let ended = self.push_event(word, attempt, TimeWindow::exact(ended_us));
+        let ended = self.push_event(outcome.as_str(), attempt, TimeWindow::exact(ended_us));
         ended.runner = Some(run.runner.clone());
         ended.handler = Some(run.handler.clone());
         ended.reason = reason;

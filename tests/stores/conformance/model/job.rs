@@ -6,7 +6,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{
-    CRASHES_MAX, ConcurrencyKey, Job, JobState, JobView, MAX_ATTEMPTS_DEFAULT, NewJob,
+    CRASHES_MAX, ConcurrencyKey, Job, JobMarks, JobState, JobView, MAX_ATTEMPTS_DEFAULT, Mark,
+    NewJob,
 };
 use hourhand_core::names::JobId;
 use hourhand_store::{ClaimedJob, Lane, Lease, RecallAction, SessionId};
@@ -394,7 +395,7 @@ impl ModelJob {
         let reported = self.progress.as_ref()?;
         let is_current = match (self.active_lease(), &self.last_settled) {
             (Some(active), _) if is_running => reported.owner == owner_of(&active.lease),
-            (_, Some(owner)) => reported.owner == *owner && self.conflicts == 0,
+            (_, Some(owner)) => reported.owner == *owner,
             (_, None) => true,
         };
 
@@ -471,6 +472,7 @@ impl ModelJob {
 
         let is_running = observed.state == JobState::Running;
         self.check_attempts(observed, is_running)?;
+        self.check_marks(&observed.marks)?;
         self.check_result_and_progress(observed, is_running)?;
         if is_running && let Some(active) = self.active_lease() {
             self.check_running_attempt(observed, active, runner)?;
@@ -534,6 +536,21 @@ impl ModelJob {
             "crashes are {}, expected {}",
             observed.crashes,
             self.crashes
+        );
+        Ok(())
+    }
+
+    fn check_marks(&self, observed: &JobMarks) -> Result<()> {
+        let actual = (
+            observed.has(Mark::Started),
+            observed.has(Mark::RequeuedAt),
+            observed.get(Mark::Conflicts),
+        );
+        let expected = (self.has_run, self.was_requeued, self.conflicts.into());
+
+        ensure!(
+            actual == expected,
+            "the marks are {observed}; expected started, requeued, conflicts: {expected:?}"
         );
         Ok(())
     }

@@ -5,9 +5,7 @@ use std::collections::HashMap;
 use anyhow::{Result, ensure};
 use hourhand_core::job::{DueTime, JobState};
 use hourhand_core::names::Name;
-use hourhand_store::{
-    JobAmendment, JobChangeOutcome, JobRanOrRequeuedFlags, JobRef, RecallAction, Retention,
-};
+use hourhand_store::{JobAmendment, JobChangeOutcome, JobRef, RecallAction, Retention};
 
 use super::coverage::StoreRule;
 use super::enqueue::{due_window, fixed_due_time};
@@ -212,31 +210,6 @@ impl StoreModel {
             Some(job) if job.active_lease().is_some() => recall_or_running(job, now),
             Some(_) => JobChangeOutcome::Done,
         }
-    }
-
-    pub(super) fn check_run_flags(
-        &self,
-        key: &JobKey,
-        observed: Option<JobRanOrRequeuedFlags>,
-    ) -> Result<()> {
-        let expected = self.jobs.get(key).map(|job| {
-            // A completed job need not keep this mark: it can come back only by another requeue.
-            let is_completed = job
-                .finished()
-                .is_some_and(|end| end.state == JobState::Completed);
-            let was_requeued = job.was_requeued
-                && (!is_completed || observed.is_some_and(|observed| observed.was_requeued));
-            JobRanOrRequeuedFlags {
-                has_run: job.has_run,
-                was_requeued,
-            }
-        });
-
-        ensure!(
-            observed == expected,
-            "{key:?} has {observed:?}, expected {expected:?}"
-        );
-        Ok(())
     }
 
     pub(super) fn delete(&mut self, key: &JobKey, now: TimeWindow) -> JobChangeOutcome {

@@ -11,9 +11,9 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, DeleteBatchOutcome, EnqueueReply,
     HeartbeatReply, JobAmendment, JobChange, JobChangeOutcome, JobKeyAssignment, JobListQuery,
-    JobRanOrRequeuedFlags, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PruneProgress,
-    PurgeProgress, ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId,
-    SettleReply, Settlement, Store, StoreError, StoredSchedule,
+    JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PruneProgress, PurgeProgress,
+    ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId, SettleReply,
+    Settlement, Store, StoreError, StoredSchedule,
 };
 
 use super::generate::{KINDS, MIXED};
@@ -41,7 +41,6 @@ pub(super) enum StoreOp {
     Delete(Vec<JobRef>),
     Edit(JobRef, JobAmendment),
     Release(JobRef),
-    RunFlags(JobRef),
     DeleteBatch(String),
     ChangeSchedules(Vec<ScheduleChange>),
     Pause(Name),
@@ -127,7 +126,6 @@ pub(super) enum StoreReply {
     /// With all leases, as they were a moment later.
     Offered(Vec<JobRestoreOutcome>, Vec<ListedLease>),
     JobsChanged(Vec<JobChangeOutcome>),
-    RunFlags(Option<JobRanOrRequeuedFlags>),
     BatchDeleted(DeleteBatchOutcome),
     /// With all schedules, as they were a moment later.
     SchedulesChanged(Vec<ScheduleChangeOutcome>, Vec<StoredSchedule>),
@@ -198,7 +196,6 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
             StoreReply::JobsChanged(vec![store.amend(job, edit, "").await?])
         }
         StoreOp::Release(job) => StoreReply::JobsChanged(vec![store.release(job).await?]),
-        StoreOp::RunFlags(job) => StoreReply::RunFlags(store.life(job).await?),
         StoreOp::DeleteBatch(name) => StoreReply::BatchDeleted(store.delete_batch(name).await?),
         StoreOp::ChangeSchedules(changes) => {
             let changed = store.change_schedules(changes).await?;

@@ -378,5 +378,5 @@ fn deferred_run(settlement: &Settlement) -> Option<&AttemptDetails> {
     settlement
         .run
         .as_ref()
-        .filter(|run| is_put_back && run.note.is_some())
+        .filter(|run| is_put_back && run.is_no_start)
 }

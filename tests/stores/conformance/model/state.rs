@@ -267,9 +267,6 @@ impl StoreModel {
             }
 
             (_, StoreReply::JobsChanged(outcomes)) => self.apply_job_change(op, outcomes, now),
-            (StoreOp::RunFlags(job), StoreReply::RunFlags(flags)) => {
-                self.check_run_flags(&key_of(job), *flags)
-            }
             (StoreOp::DeleteBatch(name), StoreReply::BatchDeleted(reply)) => {
                 self.delete_batch(name, reply, now)
             }

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use hourhand_core::job::{
-    ConcurrencyKey, DueTime, JobState, JobView, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
+    ConcurrencyKey, DueTime, JobState, JobView, Mark, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
     TokenBatchNameSuffix,
 };
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
     BatchStore, ChangeJobs, ClaimJobs, FindJobs, FleetLimits, JobAmendment, JobChange,
-    JobChangeOutcome, JobKeyAssignment, JobRanOrRequeuedFlags, JobRef, RecallAction, Retention,
-    SettleReply, Store, StoreError,
+    JobChangeOutcome, JobKeyAssignment, JobRef, RecallAction, Retention, SettleReply, Store,
+    StoreError,
 };
 
 use crate::fixture::*;
@@ -292,13 +292,8 @@ pub async fn an_edit_finds_a_job_whose_id_a_newer_one_has<B: Fixture>(fixture: B
     );
     assert_eq!(view(store, &place.id).await.job.payload, "old");
     assert_eq!(view(store, &id("1")).await.job.payload, "");
-    assert_eq!(
-        store.life(&place).await,
-        Ok(Some(JobRanOrRequeuedFlags {
-            has_run: true,
-            was_requeued: false
-        }))
-    );
+    let marks = view(store, &place.id).await.marks;
+    assert!(marks.has(Mark::Started) && !marks.has(Mark::RequeuedAt));
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
@@ -452,9 +447,8 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
         };
         assert_eq!(hand.settle_all(&[released]).await, [SettleReply::Done]);
         assert_eq!(ask().await, JobChangeOutcome::Done);
-        assert_eq!(
-            store.life(&place).await,
-            Ok(Some(JobRanOrRequeuedFlags::default())),
+        assert!(
+            view(store, &place.id).await.marks.is_empty(),
             "a prefetched job has not started"
         );
     }
@@ -466,11 +460,9 @@ pub async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fix
     let mut hand = ManualRunner::new(store, "s");
     let place = job_ref("a", "1");
     let marks = async || {
-        store
-            .life(&place)
-            .await
-            .expect("life answers")
-            .map(|life| (life.has_run, life.was_requeued))
+        let found = store.find(Some(&place.queue), &place.id).await;
+        let marks = found.expect("an answer").pop()?.marks;
+        Some((marks.has(Mark::Started), marks.has(Mark::RequeuedAt)))
     };
     let fill_history = async |events: usize| {
         for n in 0..events {

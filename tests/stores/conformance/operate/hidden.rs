@@ -5,14 +5,12 @@ use hourhand_core::job::facts::{self, META_COMPLETED, META_UNSURE, value};
 use hourhand_core::job::{Job, META_BYTES_MAX, NewJob, OnConflict, Priority, TokenBatchNameSuffix};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ChangeJobs, ClaimedJob, ExportedItem, JobAmendment, JobChange, JobChangeOutcome, SettleReply,
-    Store,
+    ChangeJobs, ClaimedJob, JobAmendment, JobChange, JobChangeOutcome, SettleReply, Store,
 };
 
 use super::edit::scoped;
 use crate::fixture::*;
-use crate::maintain::copy::{copy, export_all};
-use hourhand_store::maintain::copy::ImportWrite;
+use crate::maintain::copy::copy;
 
 async fn requeue(store: &dyn Store) {
     assert_eq!(
@@ -86,11 +84,7 @@ pub async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fi
     hand.settle(&job, dead()).await;
     requeue(store).await;
     let job = hand.claim_one("a").await;
-    assert_eq!(
-        job.job.completed_us(&[], 0),
-        first_us,
-        "a dead letter keeps it"
-    );
+    assert_eq!(job.job.completed_us(), first_us, "a dead letter keeps it");
 
     let second_us = complete(&hand, &job, None).await;
     requeue(store).await;
@@ -119,75 +113,6 @@ pub async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fi
         "a replace makes a new job"
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
-}
-
-pub async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped<
-    B: Fixture,
->(
-    fixture: B,
-) {
-    let other = B::start().await;
-    for (namespace, edits_before, edits_after) in [("kept", 55, 0), ("dropped", 10, 45)] {
-        let (from, to) = (fixture.open(namespace).await, other.open(namespace).await);
-        let (old, store): (&dyn Store, &dyn Store) = (&from, &to);
-        let mut hand = ManualRunner::new(old, "s");
-        enqueue_one(old, &job_with_id("a", "1")).await;
-        let mut completions = Vec::new();
-        for edits in [0, edits_before] {
-            fill_history(old, edits).await;
-            let job = hand.claim_one("a").await;
-            completions.push(complete(&hand, &job, None).await);
-            requeue(old).await;
-        }
-        fill_history(old, edits_after).await;
-        let job = hand.claim_one("a").await;
-        hand.settle(&job, dead()).await;
-
-        // The same job as version 0.3 stores it.
-        for item in export_all(old).await {
-            if let ExportedItem::Job(mut job) = item {
-                job.job.meta.clear();
-                store.reserve_numbers(job.place).await.expect("reserved");
-                let write = ImportWrite::Job {
-                    job,
-                    over: None,
-                    id_from: 0,
-                };
-                assert_eq!(store.put(&[write]).await, Ok(vec![true]));
-            }
-        }
-
-        let mut hand = ManualRunner::new(store, "t");
-        requeue(store).await;
-        let job = hand.claim_one("a").await;
-        let life_us = job.job.life_us(&[], 0);
-        if edits_after == 0 {
-            assert_eq!(
-                (life_us, stored_us(&job.job)),
-                (completions[1], Some(completions[1]))
-            );
-        } else {
-            assert!(life_us > completions[1], "{life_us} {completions:?}");
-            assert_eq!(
-                job.job.completed_us(&[], 0),
-                0,
-                "a receipt goes by no guess"
-            );
-        }
-        hand.settle(&job, dead()).await;
-        pass(store, 3).await;
-        requeue(store).await;
-        let job = hand.claim_one("a").await;
-        assert_eq!(job.job.life_us(&[], 0), life_us, "a dead letter keeps it");
-        assert!(
-            completions.contains(&job.job.completed_us(&[], 0)),
-            "{job:?}"
-        );
-
-        let last_us = complete(&hand, &job, None).await;
-        requeue(store).await;
-        assert_eq!(hand.claim_one("a").await.job.life_us(&[], 0), last_us);
-    }
 }
 
 pub async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {

@@ -1,7 +1,7 @@
 //! State that outlives jobs: it is checked and written together with a completion, with exact numbers and sizes.
 
 use hourhand_core::effects::{HandlerEffects, StateChange, StateEffects, StateSnapshot};
-use hourhand_core::job::JobState;
+use hourhand_core::job::{JobState, Mark};
 use hourhand_store::{
     ChangeJobs, ClaimedJob, CountJobs, FindJobs, HandlerStateStore, JobChangeOutcome, ReclaimJobs,
     RepairStore, SettleJobs, SettleReply, Settlement, Store,
@@ -328,7 +328,7 @@ async fn hand_settle(store: &dyn Store, settlement: &Settlement) -> SettleReply 
         .remove(0)
 }
 
-pub async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
+pub async fn a_copy_of_a_job_in_conflict_keeps_its_count<B: Fixture>(fixture: B) {
     let (store, to) = (fixture.store(), fixture.open("target").await);
     let (mut hand, claimed) = parent(store, "p").await;
     let conflict = |claimed: &ClaimedJob| committing(claimed, state(&[("k", 7)], &[]));
@@ -351,7 +351,7 @@ pub async fn a_copy_of_a_job_in_conflict_counts_anew<B: Fixture>(fixture: B) {
         hand_settle(&to, &conflict(&claimed)).await,
         SettleReply::Conflict
     );
-    assert_eq!(view(&to, &id("p")).await.due_ms, claimed.due_ms, "at once");
+    assert_eq!(view(&to, &id("p")).await.marks.get(Mark::Conflicts), 3);
     sound(&fixture).await;
 }
 

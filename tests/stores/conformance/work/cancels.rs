@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict};
+use hourhand_core::job::{
+    ConcurrencyKey, DueTime, IdReservation, JobState, Mark, NewJob, OnConflict,
+};
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, Outcome};
 use hourhand_store::maintain::copy::{
     CopyBaseline, CopyOptions, CopyPlan, MergeDecision, StoreInventory, merge,
 };
 use hourhand_store::operate::change::{CANCELLED_AT_HAND_OVER, CANCELLING};
 use hourhand_store::{
-    ChangeJobs, ClaimedJob, EnqueueDisposition, EnqueueJobs, FindJobs, JobChange, JobChangeOutcome,
-    JobRestoreOutcome, LostRunner, ReclaimCounts, RepairStore, RestoreJobs, Retention, Store,
+    ChangeJobs, ClaimedJob, CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, JobChange,
+    JobChangeOutcome, JobRestoreOutcome, LostRunner, ReclaimCounts, RepairStore, RestoreJobs,
+    Retention, Store,
 };
 
 use super::commit::{children, committing};
@@ -168,7 +171,8 @@ pub async fn a_cancel_is_immediate_again_after_a_later_attempt<B: Fixture>(fixtu
     lose_runner(store).await;
 
     let next_attempt = hand.claim_one(WRITING).await;
-    hand.settle(&next_attempt, Outcome::Snoozed { delay_ms: SOON_MS })
+    let snoozed = Outcome::Snoozed { delay_ms: SOON_MS };
+    hand.settle_all(&[with_doubt(&next_attempt, snoozed, false)])
         .await;
     assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Done);
 }
@@ -191,7 +195,7 @@ pub async fn a_reclaim_defers_a_cancel_even_in_the_last_attempt<B: Fixture>(fixt
     assert_only_the_hand_over_is_cancelled(&fixture).await;
 }
 
-pub async fn a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third<B: Fixture>(
+pub async fn a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_sixth<B: Fixture>(
     fixture: B,
 ) {
     let store = fixture.store();
@@ -201,8 +205,10 @@ pub async fn a_deferred_cancel_outlasts_a_release_and_a_crash_but_not_the_third<
     let waiting_for_database = hand.claim_one(WRITING).await;
     hand.settle(&waiting_for_database, Outcome::Released { message: None })
         .await;
-    hand.claim_one(WRITING).await;
-    assert_eq!(lose_runner(store).await.ready, 1);
+    for _ in 2..6 {
+        hand.claim_one(WRITING).await;
+        assert_eq!(lose_runner(store).await.ready, 1);
+    }
 
     hand.claim_one(WRITING).await;
     assert_eq!(lose_runner(store).await.cancelled, 1);
@@ -221,8 +227,74 @@ pub async fn a_cancel_during_the_search_for_a_receipt_is_deferred<B: Fixture>(fi
 
     // A runner starts the job despite the cancel.
     let started = hand.claim_one(WRITING).await;
-    hand.settle(&started, retry(0)).await;
+    hand.settle_all(&[with_doubt(&started, retry(0), false)])
+        .await;
     assert_eq!(state(store, &id("7")).await, JobState::Cancelled);
+}
+
+pub async fn the_cancel_after_an_unanswered_commit_is_deferred<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = ManualRunner::new(store, "s");
+    let committing = start(&mut hand).await;
+    hand.settle_all(&[with_doubt(&committing, retry(SOON_MS), true)])
+        .await;
+    assert_eq!(cancel(store, WRITING).await, JobChangeOutcome::Asked);
+
+    let waiting_for_database = hand.claim_one(WRITING).await;
+    assert!(waiting_for_database.marks.has(Mark::Cancelling));
+    hand.settle(
+        &waiting_for_database,
+        Outcome::Snoozed { delay_ms: SOON_MS },
+    )
+    .await;
+
+    let with_receipt = hand.claim_one(WRITING).await;
+    hand_over(&hand, &with_receipt, follow_up(WRITING, "7")).await;
+    assert_only_the_hand_over_is_cancelled(&fixture).await;
+}
+
+pub async fn a_last_attempt_that_may_have_committed_ends_only_after_a_look_at_its_receipt<
+    B: Fixture,
+>(
+    fixture: B,
+) {
+    let store = fixture.store();
+    let mut hand = ManualRunner::new(store, "s");
+
+    for (job_id, is_lost, end, state) in [
+        ("lost", true, completed(b""), JobState::Completed),
+        ("lost-early", true, dead(), JobState::Dead),
+        ("unanswered", false, completed(b""), JobState::Completed),
+    ] {
+        let once = NewJob {
+            max_attempts: Some(1),
+            ..job_with_id(WRITING, job_id)
+        };
+        enqueue_one(store, &once).await;
+        let last_attempt = hand.claim_one(WRITING).await;
+        if is_lost {
+            assert_eq!(lose_runner(store).await.ready, 1);
+        } else {
+            let mut failed = with_doubt(&last_attempt, retry(SOON_MS), true);
+            failed.marks.set(Mark::Dying, true);
+            hand.settle_all(&[failed]).await;
+        }
+
+        let waiting_for_database = hand.claim_one(WRITING).await;
+        hand.settle(&waiting_for_database, Outcome::Released { message: None })
+            .await;
+        let look = hand.claim_one(WRITING).await;
+        assert!(look.marks.has(Mark::Dying), "{job_id}");
+        hand.settle_all(&[with_doubt(&look, end, false)]).await;
+
+        let ended = view(store, &id(job_id)).await;
+        assert_eq!((ended.state, ended.attempt), (state, 1), "{job_id}");
+        assert!(!ended.marks.is_ending());
+    }
+
+    let counts = store.counts().await.expect("counts");
+    assert_eq!(counts.queues[0].failed_total, 3);
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
 pub async fn a_retry_ends_a_deferred_cancel<B: Fixture>(fixture: B) {

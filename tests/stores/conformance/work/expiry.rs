@@ -1,7 +1,6 @@
 //! An id is free when its job has really expired, and not when a time has passed.
 
 use hourhand_core::job::facts::META_DEADLINE;
-use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{ClaimedJob, EnqueueDisposition, EnqueueJobs, IdRetention, Settlement, Store};
@@ -36,17 +35,26 @@ async fn repeat(store: &dyn Store, job: &ClaimedJob) -> EnqueueDisposition {
     store.enqueue(&[again]).await.expect("an answer")[0].disposition
 }
 
-fn unanswered_commit() -> Outcome {
-    Outcome::Released {
-        message: Some(format!("connection lost{MAY_HAVE_COMMITTED_NOTE}")),
-    }
+fn unanswered_commit(job: &ClaimedJob) -> Settlement {
+    let message = Some("connection lost".to_owned());
+    with_doubt(job, Outcome::Released { message }, true)
 }
 
 pub async fn a_job_that_has_failed_or_snoozed_frees_its_id_at_its_deadline<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = ManualRunner::new(store, "s");
 
-    for (kind, outcome) in [("a", retry(0)), ("b", Outcome::Snoozed { delay_ms: 0 })] {
+    let quoting = Outcome::Retry {
+        reason: FailureReason::Error,
+        message: "the bank timed out; it may have committed".to_owned(),
+        delay_ms: 0,
+    };
+
+    for (kind, outcome) in [
+        ("a", retry(0)),
+        ("b", Outcome::Snoozed { delay_ms: 0 }),
+        ("c", quoting),
+    ] {
         let running = claimed_just_in_time(&mut hand, kind).await;
         assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
@@ -75,7 +83,7 @@ pub async fn a_failure_after_an_unanswered_commit_frees_the_id<B: Fixture>(fixtu
     let store = fixture.store();
     let mut hand = ManualRunner::new(store, "s");
     let first = claimed_just_in_time(&mut hand, "a").await;
-    hand.settle(&first, unanswered_commit()).await;
+    hand.settle_all(&[unanswered_commit(&first)]).await;
 
     let waiting_for_database = hand.claim_one("a").await;
     hand.settle(&waiting_for_database, Outcome::Snoozed { delay_ms: 0 })
@@ -83,7 +91,8 @@ pub async fn a_failure_after_an_unanswered_commit_frees_the_id<B: Fixture>(fixtu
     assert_eq!(repeat(store, &first).await, EnqueueDisposition::Kept);
 
     let without_receipt = hand.claim_one("a").await;
-    hand.settle(&without_receipt, retry(0)).await;
+    hand.settle_all(&[with_doubt(&without_receipt, retry(0), false)])
+        .await;
     assert_eq!(repeat(store, &first).await, EnqueueDisposition::Created);
 }
 
@@ -97,7 +106,7 @@ pub async fn a_job_that_may_have_committed_keeps_its_id_until_a_runner_ends_it_a
     let running = claimed_just_in_time(&mut hand, "a").await;
     assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
-    hand.settle(&running, unanswered_commit()).await;
+    hand.settle_all(&[unanswered_commit(&running)]).await;
     assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
 
     let late = hand.claim_one("a").await;

@@ -1,7 +1,7 @@
 //! Leases, and what becomes of the jobs of a lost runner.
 
 use hourhand_core::effects::{HandlerEffects, StateEffects};
-use hourhand_core::job::{DueTime, JobState, NewJob};
+use hourhand_core::job::{DueTime, JobState, Mark, NewJob};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
     ChangeJobs, ClaimJobs, CountJobs, FindJobs, HandlerStateStore, JobChangeOutcome, ListedLease,
@@ -69,6 +69,7 @@ pub async fn a_kill_during_a_stop_is_no_crash<B: Fixture>(fixture: B) {
             let view = view(store, id).await;
             found.push((view.state, view.attempt, view.crashes));
         }
+        assert!(view(store, &ids[1]).await.marks.has(Mark::Unconfirmed));
         let state_of_sender = if kills < 4 {
             JobState::Ready
         } else {
@@ -78,7 +79,7 @@ pub async fn a_kill_during_a_stop_is_no_crash<B: Fixture>(fixture: B) {
             found,
             [
                 (JobState::Ready, 0, 0),
-                (JobState::Ready, 0, 1),
+                (JobState::Ready, 0, 0),
                 (state_of_sender, kills, 0)
             ]
         );

@@ -398,32 +398,25 @@ pub async fn each_attempt_keeps_its_cpu_usage<B: Fixture>(fixture: B) {
         cpu_us: 1_234,
         core_wait_us: 567,
     };
-    let rounded = CpuUsage {
-        cpu_us: 1_200,
-        core_wait_us: 560,
-    };
 
     for (job_id, attempts) in [
-        ("plain", vec![(completed(b""), exact)]),
-        (
-            "retried",
-            vec![(retry(0), rounded), (completed(b""), exact)],
-        ),
-        ("dead", vec![(dead(), rounded)]),
+        ("plain", vec![completed(b"")]),
+        ("retried", vec![retry(0), completed(b"")]),
+        ("dead", vec![dead()]),
     ] {
         enqueue_one(store, &job_with_id("a", job_id)).await;
         let mut expected = Vec::new();
 
-        for (outcome, stored) in attempts {
+        for outcome in attempts {
             let claimed = hand.claim_one("a").await;
             let started_us = settle_with_cpu_usage(store, &claimed, outcome, exact).await;
-            expected.push((started_us, stored));
+            expected.push((started_us, exact));
 
             let shown = view(store, &id(job_id)).await;
             assert_eq!(shown.started_us, Some(started_us));
             assert_eq!(shown.ended_us, Some(started_us + 2_000));
             assert_eq!(shown.lateness_us, Some(250));
-            assert_eq!(shown.cpu, Some(stored));
+            assert_eq!(shown.cpu, Some(exact));
             assert_eq!(shown.error.is_none(), shown.state == JobState::Completed);
             assert!(shown.job.meta.is_empty());
         }

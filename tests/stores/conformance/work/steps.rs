@@ -124,7 +124,7 @@ pub async fn a_step_commits_once_and_resets_the_attempts<B: Fixture>(fixture: B)
         let last = seen.history.last().expect("an event");
         assert_eq!(
             (&*last.event, last.message.as_deref()),
-            ("snoozed", Some(NOTE))
+            ("step", Some(NOTE))
         );
         assert!(delay_ms == 0 || seen.due_ms == step.run.expect("a run").ended_ms() + delay_ms);
     }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hourhand_core::job::{JobView, Priority, facts};
+use hourhand_core::job::{JobView, Mark, Priority, facts};
 use hourhand_store::checks::lasting_record;
-use hourhand_store::work::unconfirmed::has_deferred_cancel;
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -70,7 +69,7 @@ impl<'a> ExportedJobLine<'a> {
         if is_internal {
             return Err(ExportSkipReason::Internal);
         }
-        if has_deferred_cancel(view) {
+        if view.marks.has(Mark::Cancelling) {
             return Err(ExportSkipReason::Cancelled);
         }
 

@@ -12,7 +12,6 @@ use hourhand_core::effects::StoredProgress;
 use hourhand_core::job::facts::is_hidden;
 use hourhand_core::job::{JobState, JobView, Priority};
 use hourhand_core::outcome::{AttemptFailure, FailureReason, HistoryEvent};
-use hourhand_core::steps::history::event_word;
 use hourhand_store::{AttemptLog, EnqueueDisposition, EnqueueReply};
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
@@ -75,10 +74,9 @@ pub struct JobOut<'a> {
     lateness_ms: Option<f64>,
     /// The duration of the last attempt; `null` while an attempt runs.
     duration_ms: Option<f64>,
-    /// The CPU time of the last attempt, if its runner has measured it. It is rounded down to two digits after a failure, a
-    /// snooze, a step, or a result that was not kept.
+    /// The CPU time of the last attempt, if its runner has measured it.
     cpu_ms: Option<f64>,
-    /// How long the last attempt waited for a core. It is rounded like `cpu_ms`.
+    /// How long the last attempt waited for a core.
     core_wait_ms: Option<f64>,
     /// The runner of the last attempt.
     runner: Option<&'a str>,
@@ -308,7 +306,7 @@ impl<'a> From<&'a HistoryEvent> for JobHistoryEventOut<'a> {
     fn from(event: &'a HistoryEvent) -> Self {
         Self {
             at: rfc3339_us(event.at_us),
-            event: event_word(event),
+            event: &event.event,
             attempt: event.attempt,
             runner: event.runner.as_deref(),
             handler: event.handler.as_deref(),

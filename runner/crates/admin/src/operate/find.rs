@@ -205,7 +205,7 @@ pub async fn read_wait_reasons(
     if let Some(earlier) = unfinished_earlier_job(store, view).await? {
         waits.insert(0, wait(ProblemCause::Key, earlier_job_text(&earlier)));
     }
-    if let Some(by_ms) = missed_start_deadline_ms(store, view, now_ms).await? {
+    if let Some(by_ms) = missed_start_deadline_ms(view, now_ms) {
         let message = format!("a runner to end it: it can't start by {}", rfc3339(by_ms));
         waits.insert(0, wait(ProblemCause::Expired, message));
     }
@@ -240,32 +240,12 @@ async fn recent_attempts_if_failing(
 }
 
 /// The time by which a waiting job has to start, if it can no longer do so.
-async fn missed_start_deadline_ms(
-    store: &dyn Store,
-    view: &JobView,
-    now_ms: u64,
-) -> Result<Option<u64>, StoreError> {
-    let earliest_start_ms = view.due_ms.max(now_ms);
-    let missed_deadline = |is_untouched| {
-        view.job
-            .start_by_ms(view.due_ms, is_untouched)
-            .filter(|&by_ms| by_ms < earliest_start_ms)
-    };
-
-    // An untouched job has the earliest deadline. Checking that one first saves a read.
-    if view.state == JobState::Running || missed_deadline(true).is_none() {
-        return Ok(None);
-    }
-
-    let job = JobRef {
-        queue: view.job.queue.clone(),
-        id: view.job.id.clone(),
-    };
-    let Some(lifecycle) = store.life(&job).await? else {
-        return Ok(None);
-    };
-    let is_untouched = !lifecycle.has_run && !lifecycle.was_requeued;
-    Ok(missed_deadline(is_untouched))
+fn missed_start_deadline_ms(view: &JobView, now_ms: u64) -> Option<u64> {
+    let by_ms = view
+        .job
+        .start_by_ms(view.due_ms, view.marks.is_untouched())?;
+    let is_missed = by_ms < view.due_ms.max(now_ms);
+    (is_missed && view.state != JobState::Running).then_some(by_ms)
 }
 
 fn earlier_job_text(earlier: &JobView) -> String {

@@ -205,7 +205,7 @@ pub(super) fn is_retrying(view: &JobView) -> bool {
     let last_end = view
         .history
         .iter()
-        .rfind(|event| event.reason.is_some() || event.event == "snoozed");
+        .rfind(|event| event.reason.is_some() || matches!(&*event.event, "snoozed" | "step"));
     let has_failed = view.attempt > 0 && view.error.is_some();
 
     WAITING_STATES.contains(&view.state)

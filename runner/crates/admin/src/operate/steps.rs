@@ -1,7 +1,6 @@
 //! Reads the steps of a job for an operator.
 
 use hourhand_core::job::{Job, JobState, JobView};
-use hourhand_core::steps::history::event_word;
 use hourhand_core::steps::inbox::EventInbox;
 use hourhand_core::steps::{Step, StepKind};
 use hourhand_store::run::StoredWorkflowRun;
@@ -48,7 +47,7 @@ fn unstored_current_step(view: &JobView) -> Step {
         .history
         .iter()
         .rev()
-        .take_while(|event| event_word(event) != "step")
+        .take_while(|event| event.event != "step")
         .any(|event| event.reason.is_some());
     let error = match &view.error {
         Some(failure) if has_failed_in_step => Some(failure.message.clone()),

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use hourhand_admin::json::job_line::{ExportSkipReason, ExportedJobLine};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::JobSearchFilter;
-use hourhand_core::job::JobView;
+use hourhand_core::job::{JobState, JobView};
 use hourhand_store::checks::lasting_record;
-use hourhand_store::{JobListQuery, JobRef, QueueSelection, Store, StoreError};
+use hourhand_store::{JobListQuery, QueueSelection, Store, StoreError};
 
 use self::key_order::ExportedKeyOrder;
 use super::listing::PAGE_MAX;
@@ -74,7 +74,9 @@ impl JobExporter<'_> {
         context: &mut CommandContext,
         view: &JobView,
     ) -> Result<(), StoreError> {
-        let has_pending_expiry = self.has_pending_expiry(view).await?;
+        let has_pending_expiry = view.job.expires_ms().is_some()
+            && view.state != JobState::Running
+            && view.marks.is_untouched();
         let line = match ExportedJobLine::from_view(view, has_pending_expiry, self.now_ms) {
             Ok(line) => line,
             Err(reason) => {
@@ -135,21 +137,6 @@ impl JobExporter<'_> {
 
         let all = batch.open + batch.completed + batch.dead + batch.cancelled;
         Ok(self.printed_per_batch.get(name).copied().unwrap_or(0) == all)
-    }
-
-    /// Whether the job has an expiry, and has neither run nor been requeued.
-    async fn has_pending_expiry(&self, view: &JobView) -> Result<bool, StoreError> {
-        let has_started = view.started_us.is_some() && view.attempt > 0;
-        if view.job.expires_ms().is_none() || has_started {
-            return Ok(false);
-        }
-
-        let job = JobRef {
-            queue: view.job.queue.clone(),
-            id: view.job.id.clone(),
-        };
-        let life = self.store.life(&job).await?.unwrap_or_default();
-        Ok(!life.has_run && !life.was_requeued)
     }
 
     fn record_loss(&mut self, loss: JobExportLoss, view: &JobView) {

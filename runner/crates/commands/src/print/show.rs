@@ -6,9 +6,7 @@ use hourhand_admin::json::waits_out::WaitReasonOut;
 use hourhand_admin::operate::steps::retry_or_reschedule_advice;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
-use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
-use hourhand_core::steps::history::event_word;
-use hourhand_store::work::unconfirmed::has_deferred_cancel;
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Mark};
 use hourhand_util::units::rfc3339;
 
 use super::output::{StdoutPrinter, escape_line};
@@ -192,8 +190,11 @@ fn attempt_fields(view: &JobView, steps: &[WorkflowStepOut]) -> JobDetailFields 
         fields.push(("warning", escape_line(warning)));
     }
 
-    if has_deferred_cancel(view) {
+    if view.marks.has(Mark::Cancelling) {
         let text = "it was cancelled, and a runner checks its receipt first";
+        fields.push(("note", text.to_owned()));
+    } else if view.marks.has(Mark::Dying) {
+        let text = "it becomes a dead letter, unless a runner finds its receipt";
         fields.push(("note", text.to_owned()));
     }
     if view.may_have_worked() {
@@ -285,7 +286,7 @@ fn print_history(out: &mut StdoutPrinter, view: &JobView) {
         };
         table.add_row([
             rfc3339(event.at_us / 1_000),
-            event_word(event).to_owned(),
+            event.event.clone(),
             event.attempt.to_string(),
             event.runner.clone().unwrap_or_default(),
             event.handler.clone().unwrap_or_default(),

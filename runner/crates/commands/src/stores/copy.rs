@@ -42,6 +42,10 @@ pub enum StoreCommand {
     Copy(StoreCopyArgs),
     /// Let runners use a store again after a copy of it that was only a rehearsal or a backup
     Reopen,
+    /// Convert the store of an earlier version. Stop all runners and back up the store first: there is no other way back
+    ///
+    /// You can interrupt the command, and run it again. The exit code is 4 if a runner still works on the store.
+    Migrate,
 }
 
 /// Flags of `store copy`.
@@ -82,6 +86,7 @@ pub async fn run(
     match command {
         StoreCommand::Copy(args) => copy_store(context, args).await,
         StoreCommand::Reopen => moving::reopen(context).await,
+        StoreCommand::Migrate => super::migrate::run(context).await,
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
+use hourhand_config::setup;
 use hourhand_core::names::Name;
 use hourhand_fleet::delay::ProblemCause;
 use hourhand_monitor::verdict::{EXPIRED_MIN, FleetProblem, FleetProblemCategory};
@@ -13,7 +14,7 @@ use hourhand_monitor::verdict_cache::HealthVerdictCache;
 use hourhand_store::maintain::examination::{DiagnosticValue, DiagnosticValues};
 use hourhand_store::{
     DoctorFinding, FindingSeverity, MaintenanceStore, QuarantinedEntry, QueueSelection, Store,
-    StoreDiagnostics, StoreError,
+    StoreDiagnostics, StoreError, StoreErrorCause,
 };
 use hourhand_util::units;
 use serde::Serialize;
@@ -110,7 +111,7 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
         context.open_store_to_examine()
     };
     let examined = match store {
-        Ok(store) => examine_store(&*store, args.repair)
+        Ok(store) => examine_store(context, &*store, args.repair)
             .await
             .map(|found| (store, found)),
         Err(error) => Err(error),
@@ -251,11 +252,15 @@ fn print_report(
 
 /// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
 async fn examine_store(
+    context: &CommandContext,
     store: &dyn Store,
     repair: bool,
 ) -> Result<(StoreDiagnostics, Vec<DoctorFinding>), ActionError> {
     let (mut server, refusal) = match store.examine().await {
         Ok(examination) => (examination, None),
+        Err(error) if error.is_caused_by(StoreErrorCause::OlderFormat) => {
+            return Ok((examine_older_store(context, &error).await?, Vec::new()));
+        }
         // The check of the data may show why the server refused, and whether that can be repaired.
         Err(error @ StoreError::Refused { .. }) => (StoreDiagnostics::default(), Some(error)),
         Err(error) => return Err(error.into()),
@@ -292,6 +297,24 @@ async fn examine_store(
             Ok((server, Vec::new()))
         }
     }
+}
+
+/// Examines the server of a store whose data needs a migration.
+async fn examine_older_store(
+    context: &CommandContext,
+    error: &StoreError,
+) -> Result<StoreDiagnostics, ActionError> {
+    let store = setup::open_older_store(&context.settings_of_existing_store()?)?;
+    let mut server = store.examine().await?;
+
+    server.findings.push(DoctorFinding::around(
+        "layout",
+        FindingSeverity::Error,
+        store.describe(),
+        "its jobs can't be checked before the migration".to_owned(),
+        error.text().to_owned(),
+    ));
+    Ok(server)
 }
 
 /// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.

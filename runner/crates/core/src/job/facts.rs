@@ -11,9 +11,7 @@ mod read;
 
 pub use self::check::{accept_given, check_given};
 pub(super) use self::check::{check_size, check_time_keys, ensure_valid};
-pub use self::job_methods::{
-    MAY_HAVE_WORKED, awaited, has_life, set_awaited, set_made_ids, set_request,
-};
+pub use self::job_methods::{MAY_HAVE_WORKED, awaited, set_awaited, set_made_ids, set_request};
 pub use self::keys::*;
 pub use self::read::ReservedMetadata;
 

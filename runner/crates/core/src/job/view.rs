@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Job, JobState};
+use super::{Job, JobMarks, JobState};
 use crate::cpu_usage::CpuUsage;
 use crate::names::JobId;
 use crate::outcome::{AttemptFailure, HistoryEvent};
@@ -43,6 +43,8 @@ pub struct JobView {
     pub steps_summary: Option<String>,
     /// The progress of the current or last attempt, if it reported any.
     pub progress: Option<StoredProgress>,
+    /// What rules go by. A running attempt has not changed them yet.
+    pub marks: JobMarks,
     /// The first 10 and the last 40 events of its life.
     pub history: Vec<HistoryEvent>,
     /// Set if the job is due but its key keeps it from starting. Names a job that holds the key, or

@@ -119,7 +119,7 @@ impl WorkflowStateEntryHeader {
             kind: job.kind.clone(),
             id: job.id.clone(),
             record: 0,
-            life_us: job.life_us(&[], 0),
+            life_us: job.life_us(),
             sent_ms: None,
         }
     }
@@ -183,7 +183,7 @@ impl Job {
     /// steps may run it.
     pub fn has_stepped(&self) -> bool {
         let stepped_us = self.facts().first_step_us();
-        stepped_us.is_some_and(|us| us > self.completed_us(&[], 0))
+        stepped_us.is_some_and(|us| us > self.completed_us())
     }
 }
 

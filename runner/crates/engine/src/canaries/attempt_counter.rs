@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
+use hourhand_core::job::Mark;
 use hourhand_core::outcome::{HistoryEvent, SandboxOutcome};
-use hourhand_core::steps::Step;
 use hourhand_handlers::route::{CanaryCounterKey, HandlerVersionRoute};
 use hourhand_store::records::minutes::CanaryAttemptEvent;
 use hourhand_store::{SettleReply, Settlement};
@@ -179,8 +179,7 @@ pub(crate) async fn record_canary_end(
             CanaryAttemptEvent::Failed
         }
         SandboxOutcome::Snoozed(_)
-            if mark_first_time("snoozed")
-                && has_snoozed(store_handle, job).await == Some(false) =>
+            if mark_first_time("snoozed") && !job.marks.has(Mark::Snoozed) =>
         {
             CanaryAttemptEvent::Snoozed
         }
@@ -195,11 +194,7 @@ pub(crate) async fn record_canary_end(
             | CanaryAttemptEvent::CompletedAgain
             | CanaryAttemptEvent::Failed
     );
-    // Only kinds that snooze pay for a read of the store.
-    if has_ended
-        && runs.has_seen(kind)
-        && has_snoozed(store_handle, job).await == Some(true)
-        && mark_first_time("ended")
+    if has_ended && runs.has_seen(kind) && job.marks.has(Mark::Snoozed) && mark_first_time("ended")
     {
         counts.push(CanaryAttemptEvent::EndedAfterSnooze);
     }
@@ -211,19 +206,6 @@ pub(crate) async fn record_canary_end(
         is_retry,
     };
     runs.unsettled.lock().insert(job.token(), run);
-}
-
-/// Whether an earlier run has snoozed. A snooze keeps the attempt's number, so only the history
-/// shows it.
-async fn has_snoozed(store_handle: &StoreHandle, job: &ActiveJob) -> Option<bool> {
-    let events = read_history(store_handle, job).await?;
-    let Some(last_snooze) = events.iter().rfind(|entry| entry.event == "snoozed") else {
-        return Some(false);
-    };
-
-    // The store records the end of a step as a snooze. The next step begins without any snooze.
-    let ended_step = last_snooze.message.as_deref().and_then(Step::named_in);
-    Some(ended_step.is_none())
 }
 
 /// When the run began that ended the job's first attempt.

@@ -4,8 +4,8 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use hourhand_core::effects::HandlerEffects;
+use hourhand_core::job::Mark;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use hourhand_handlers::Handler;
@@ -16,7 +16,7 @@ use hourhand_sandbox::{
 use hourhand_sql::receipts::{Receipt, ReceiptKey, first_key};
 use hourhand_sql::{
     DatabaseAccess, DatabaseAttempt, DatabaseAttemptVerdict, DatabaseGrant, DatabaseSettings,
-    JobHistoryReadError, SqlExecutor,
+    SqlExecutor,
 };
 
 use super::receipt::{
@@ -28,7 +28,6 @@ use crate::run::ended_attempt::{FinalReport, ReportSource};
 use crate::run::executor::JobExecutor;
 use crate::run::retry_policy::result_to_keep;
 use crate::run::sent_requests::{check_repeat, counted_message};
-use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{build_guest_job, inherit_batch_scope};
 
@@ -165,11 +164,15 @@ impl DatabaseBackedAttempt {
             message: scrubbed(message),
             after_ms: None,
         };
+        let is_database_down = matches!(verdict, Some(DatabaseAttemptVerdict::Wait(_)));
         let postponed = |end, reason, report: SandboxAttemptReport| match report.outcome {
             // A commit without a reply may have written, so the run counts as a start.
             SandboxOutcome::Completed(_) => FinalReport::ran(without_effects(report, end)),
             _ => {
-                let source = ReportSource::Postponed(scrubbed(reason));
+                let source = ReportSource::Postponed {
+                    note: scrubbed(reason),
+                    is_start: self.attempt.is_ok() && !is_database_down,
+                };
                 FinalReport::new(without_effects(report, end), source)
             }
         };
@@ -464,7 +467,6 @@ fn without_effects(report: SandboxAttemptReport, end: SandboxOutcome) -> Sandbox
     }
 }
 
-#[async_trait]
 impl hourhand_sql::JobWithReceipt for JobWithReceiptKey {
     fn kind(&self) -> &Name {
         &self.job.job.kind
@@ -490,17 +492,12 @@ impl hourhand_sql::JobWithReceipt for JobWithReceiptKey {
             && self.job.stop.reason() != Some(AttemptStopReason::LeaseLost)
     }
 
-    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, JobHistoryReadError> {
-        let Some(written) = OutcomeStoredInReceipt::decode(outcome) else {
-            return Ok(false);
-        };
+    fn has_completed_with(&self, outcome: &[u8]) -> bool {
+        let written = OutcomeStoredInReceipt::decode(outcome);
+        written.is_some_and(|written| written.predates_completion(self.job.job.completed_us()))
+    }
 
-        let views = read_job_views(&self.executor, &self.job)
-            .await
-            .map_err(JobHistoryReadError)?;
-        Ok(views.iter().any(|view| {
-            let completed_us = self.job.job.completed_us(&view.history, self.job.taken_ms);
-            written.predates_completion(completed_us)
-        }))
+    fn set_unconfirmed(&self, is_unconfirmed: bool) {
+        self.job.set_mark(Mark::Unconfirmed, is_unconfirmed);
     }
 }

@@ -12,7 +12,7 @@ use hourhand_handlers::{
     HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache, PAIRING_TIMEOUT,
 };
 use hourhand_sandbox::{Sandbox, SandboxConfig};
-use hourhand_store::{ExamineStore, Retention, SessionId, Store, StoreError};
+use hourhand_store::{ExamineStore, Retention, SessionId, Store, StoreError, StoreErrorCause};
 use hourhand_telemetry::metrics::RunnerMetrics;
 use hourhand_telemetry::status::{ClaimHealth, RunnerStatus};
 use hourhand_util::loop_monitor::LoopMonitor;
@@ -124,7 +124,7 @@ fn registry_config(
     }
 }
 
-/// Waits until the store answers, and returns its identity. Fails if its jobs have moved.
+/// Waits until the store answers, and returns its identity. Fails if its jobs have moved, or if it needs a migration.
 async fn wait_for_store(
     store: &dyn Store,
     systemd: &SystemdNotifier,
@@ -145,7 +145,9 @@ async fn wait_for_store(
                 systemd.notify_status("loading the handlers");
                 return Ok(identity);
             }
-            Err(error) if error.is_passing() => {
+            Err(error)
+                if error.is_passing() && !error.is_caused_by(StoreErrorCause::OlderFormat) =>
+            {
                 health.record_failure("identity", &error);
                 claims.record_failure(&error);
                 systemd.notify_status("waiting for the store");

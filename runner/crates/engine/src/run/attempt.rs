@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
+use hourhand_core::job::Mark;
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome, capped};
 use hourhand_handlers::Handler;
@@ -36,6 +37,8 @@ pub(crate) struct JobAttempt<'a> {
     journal: Option<Result<Box<Journal>, JournalError>>,
     /// Why the job waits without using an attempt, for its history.
     wait_reason: Option<String>,
+    /// See [`AttemptDetails::is_no_start`].
+    is_no_start: bool,
 }
 
 impl<'a> JobAttempt<'a> {
@@ -50,7 +53,8 @@ impl<'a> JobAttempt<'a> {
 
         let mut sql = None;
         if !handler.grants.sql.is_empty() {
-            let may_have_run = job.attempt > 1 || job.crashes > 0;
+            let may_have_run =
+                job.attempt > 1 || job.crashes > 0 || job.has_mark(Mark::Unconfirmed);
             // Boxed, so that the future of a job without databases stays small.
             let starting = Box::pin(DatabaseBackedAttempt::start(
                 executor,
@@ -93,6 +97,7 @@ impl<'a> JobAttempt<'a> {
             recorder,
             journal: None,
             wait_reason: None,
+            is_no_start: false,
         })
     }
 
@@ -156,10 +161,9 @@ impl<'a> JobAttempt<'a> {
             self.job.sent.mark_sent(recording);
         }
 
-        if let SandboxOutcome::NoRoom(reason) = &report.outcome
-            && !self.has_committed
-        {
+        if let SandboxOutcome::NoRoom(reason) = &report.outcome {
             self.wait_reason = Some(reason.clone());
+            self.is_no_start = report.cpu.is_none();
         }
     }
 
@@ -195,8 +199,9 @@ impl<'a> JobAttempt<'a> {
         let FinalReport { mut report, source } = final_report;
         match &source {
             ReportSource::Ran | ReportSource::NotStarted => {}
-            ReportSource::Postponed(reason) => {
-                self.wait_reason = Some(capped(reason.clone(), MESSAGE_BYTES_MAX));
+            ReportSource::Postponed { note, is_start } => {
+                self.wait_reason = Some(capped(note.clone(), MESSAGE_BYTES_MAX));
+                self.is_no_start = !is_start;
             }
             // The outcome is that of an earlier attempt, so no replay may use this one.
             ReportSource::FromReceipt => self.journal = None,
@@ -214,6 +219,7 @@ impl<'a> JobAttempt<'a> {
             .get_or_init(|| (self.started_at, self.started_boot_time));
         let mut details =
             build_attempt_details(self.executor, job, handler, started_at, started_boot_time);
+        details.is_no_start = self.is_no_start && !job.sent.has_sent();
         match report.outcome {
             SandboxOutcome::Completed(_) => {
                 details.completion = completion_note(job, &report.outcome, retry)

@@ -40,9 +40,8 @@ pub(crate) enum ReportSource {
     FromReceipt,
     /// The application has not taken the job, so its history gets no start.
     NotStarted,
-    /// The job waits, and uses no attempt. Its history gets the run with this note, which decides
-    /// whether the run counts as a start.
-    Postponed(String),
+    /// The job waits, and uses no attempt. Its history gets the run with this note.
+    Postponed { note: String, is_start: bool },
 }
 
 impl FinalReport {

@@ -9,11 +9,11 @@ use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_store::{SettleReply, Settlement};
 
 use super::attempt::JobAttempt;
-use super::deadline;
 use super::executor::{JobExecutor, JobWithExecutor};
 use super::retry_policy::{decide_outcome, default_retry_settings};
 use super::sent_requests::{charge_attempt_if_sent, keep_lease_if_sent, prepare_repeat};
 use super::start_check::StartVerdict;
+use super::{deadline, unconfirmed};
 use crate::settle::pending_outcomes::settlement_bytes;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::build_guest_job;
@@ -28,8 +28,7 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
 
     // 1. Check that the job may start.
     if let StartVerdict::Settle(mut settlement) = check_start(&executor, &job).await {
-        charge_attempt_if_sent(&executor, &job, &mut settlement);
-        deadline::cap_delay_at_expiry(&job, &mut settlement);
+        apply_final_rules(&executor, &job, &mut settlement);
         free_slot(&executor, &job, &settlement);
         let job_with_log = (settlement.run.is_some() || job.sent.is_repeat()).then_some(job);
         executor.outcomes.send(settlement, job_with_log);
@@ -44,9 +43,8 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
     let mut settlement = run
         .await
         .unwrap_or_else(|_| settlement_after_panic(&executor, &job));
-    charge_attempt_if_sent(&executor, &job, &mut settlement);
+    apply_final_rules(&executor, &job, &mut settlement);
     keep_lease_if_sent(&job, &mut settlement);
-    deadline::cap_delay_at_expiry(&job, &mut settlement);
 
     for listener in &executor.listeners {
         if let Some(listening) = listener.on_end(&job, &settlement) {
@@ -71,6 +69,14 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
         free_slot(&executor, &job, &settlement);
     }
     executor.outcomes.send(settlement, Some(job));
+}
+
+/// The rules that hold for every outcome, whoever has decided it.
+fn apply_final_rules(executor: &JobExecutor, job: &ActiveJob, settlement: &mut Settlement) {
+    charge_attempt_if_sent(executor, job, settlement);
+    deadline::cap_delay_at_expiry(job, settlement);
+    unconfirmed::defer_end(job, settlement);
+    settlement.marks = job.mark_changes();
 }
 
 /// Runs one attempt of the job, or releases the job if it can no longer start.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use hourhand_core::job::JobView;
 use hourhand_store::checks::lasting_name;
-use hourhand_store::{JobRanOrRequeuedFlags, JobRef};
 
 use super::executor::JobExecutor;
 use crate::shared::active_job::ActiveJob;
@@ -24,24 +23,5 @@ pub(crate) async fn read_job_views(
     match executor.store_handle.io.spawn(find).await {
         Ok(views) => views.map_err(|error| error.to_string()),
         Err(join_error) => Err(join_error.to_string()),
-    }
-}
-
-/// Reads from the store whether the job has run or was requeued before. `None` if the store doesn't
-/// answer, or has lost the job.
-pub(crate) async fn read_lifecycle_flags(
-    executor: &JobExecutor,
-    job: &ActiveJob,
-) -> Option<JobRanOrRequeuedFlags> {
-    let store = executor.store_handle.store.clone();
-    let job_ref = JobRef {
-        queue: job.job.queue.clone(),
-        id: lasting_name(&job.job.id, job.current_lease().record),
-    };
-
-    let read = async move { store.life(&job_ref).await };
-    match executor.store_handle.io.spawn(read).await {
-        Ok(Ok(life)) => life,
-        Ok(Err(_)) | Err(_) => None,
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use hourhand_core::job::Mark;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_fleet::schedules::slot_jobs::{find_holder, overlap_applies_to, read_slot_job};
@@ -192,8 +193,7 @@ impl CronJobStartGate {
             queue: job.job.queue.clone(),
             id: job.job.id.clone(),
         };
-        let life = self.store.life(&job_ref).await?.unwrap_or_default();
-        let is_firing = slot_time_ms(job).is_some() && !life.has_run && !life.was_requeued;
+        let is_firing = slot_time_ms(job).is_some() && job.marks.is_untouched();
 
         for _ in 0..UPDATE_TRIES_MAX {
             let Some(stored) = self.read_schedule(name).await? else {
@@ -225,7 +225,7 @@ impl CronJobStartGate {
 
             if refusal.is_none() {
                 // A job that an operator has requeued begins a new hold.
-                let continues_hold = job.attempt > 1 || !life.was_requeued;
+                let continues_hold = job.attempt > 1 || !job.marks.has(Mark::RequeuedAt);
                 let holder = match own_hold(name, &record, job) {
                     Some(holder) if continues_hold => holder,
                     _ => OverlapLockHolder {

@@ -204,6 +204,7 @@ fn result_bytes(outcome: &Outcome) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::job::MarkChanges;
     use std::time::Duration;
 
     use bytes::Bytes;
@@ -226,6 +227,7 @@ mod tests {
         };
 
         let settlement = Settlement {
+            marks: MarkChanges::default(),
             lease: Lease {
                 record: 1,
                 session: SessionId(Arc::from("s")),

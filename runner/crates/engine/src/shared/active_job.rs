@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::clock::StoreClock;
 use hourhand_core::effects::{JobProgress, StateSnapshot};
+use hourhand_core::job::{Mark, MarkChanges};
 use hourhand_core::names::Name;
 use hourhand_core::steps::{Step, log_heading};
 use hourhand_sandbox::{
@@ -46,6 +47,8 @@ pub(crate) struct ActiveJob {
     /// the receipt.
     pub(crate) wait_from_receipt: OnceLock<Box<Step>>,
     pub(crate) sent: SentSoFar,
+    /// What this attempt has learnt about the job. The store gets it with the outcome.
+    mark_changes: Mutex<MarkChanges>,
 }
 
 /// Reads state for running jobs.
@@ -80,6 +83,7 @@ impl ActiveJob {
             steps: OnceLock::new(),
             wait_from_receipt: OnceLock::new(),
             sent: SentSoFar::default(),
+            mark_changes: Mutex::default(),
         }
     }
 
@@ -101,7 +105,30 @@ impl ActiveJob {
             steps: OnceLock::new(),
             wait_from_receipt: OnceLock::new(),
             sent: self.sent.for_repeat(),
+            mark_changes: Mutex::new(self.mark_changes()),
         }
+    }
+
+    /// The value of a mark, with the changes of this attempt.
+    pub(crate) fn mark(&self, mark: Mark) -> u64 {
+        let changed = self.mark_changes.lock().get(mark);
+        changed.unwrap_or(self.claimed.marks.get(mark))
+    }
+
+    pub(crate) fn has_mark(&self, mark: Mark) -> bool {
+        self.mark(mark) != 0
+    }
+
+    /// Changes a mark with the outcome of this attempt.
+    pub(crate) fn set_mark(&self, mark: Mark, value: impl Into<u64>) {
+        let value: u64 = value.into();
+        if value != self.mark(mark) {
+            self.mark_changes.lock().set(mark, value);
+        }
+    }
+
+    pub(crate) fn mark_changes(&self) -> MarkChanges {
+        self.mark_changes.lock().clone()
     }
 
     /// The current time on the store's clock, in milliseconds since 1970.

@@ -310,6 +310,7 @@ pub(crate) async fn report_attempt_counts(
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::job::MarkChanges;
     use hourhand_core::job::notes::CompletionNote;
     use hourhand_store::{AttemptDetails, IdRetention, Lane, Lease, Retention};
 
@@ -318,6 +319,7 @@ mod tests {
     fn settlement(kind: &str, handler: &str) -> Settlement {
         let name = Name::new(kind).expect("a name");
         let run = AttemptDetails {
+            is_no_start: false,
             started_us: 0,
             duration_us: 7,
             lateness_us: 7,
@@ -328,6 +330,7 @@ mod tests {
             steps_summary: None,
         };
         Settlement {
+            marks: MarkChanges::default(),
             lease: Lease {
                 record: 1,
                 session: SessionId("s".into()),

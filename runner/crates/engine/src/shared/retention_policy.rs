@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use hourhand_config::RunnerSettings;
 use hourhand_core::clock;
-use hourhand_core::job::Job;
 use hourhand_core::job::facts::set_made_ids;
+use hourhand_core::job::{Job, MarkChanges};
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
 use hourhand_sandbox::AttemptId;
@@ -52,6 +52,7 @@ impl RetentionPolicy {
             outcome,
             run,
             cpu: None,
+            marks: MarkChanges::default(),
             retention,
             id_memory: self.id_memory_for(&claimed.job),
             effects: None,
@@ -73,6 +74,7 @@ impl RetentionPolicy {
             outcome: Outcome::Released { message: None },
             run: None,
             cpu: None,
+            marks: MarkChanges::default(),
             retention: self.finished,
             id_memory: self.id_memory,
             effects: None,

@@ -8,7 +8,6 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{SandboxOutcome, capped};
 use hourhand_core::steps::answers::{self, ChildOutcome};
 use hourhand_core::steps::event::{WorkflowEventRef, addressed};
-use hourhand_core::steps::history::without_mismatch_mark;
 use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader};
 use hourhand_core::steps::{RawJson, Step, StepKind, check_size, stored_bytes};
 use hourhand_sandbox::SandboxAttemptReport;
@@ -263,7 +262,7 @@ async fn look_up_child_outcome(
             state,
             error: Some(error),
             ..
-        }) => format!("{state}: {}", without_mismatch_mark(&error.message)),
+        }) => format!("{state}: {}", error.message),
         Some(JobView { state, .. }) => state.to_string(),
     };
     Ok(ChildOutcome::Error(capped(reason, ERROR_BYTES_MAX)))

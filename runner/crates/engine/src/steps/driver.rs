@@ -9,10 +9,8 @@ use std::sync::Arc;
 use hourhand_core::clock::{boot_time, monotonic};
 use hourhand_core::effects::HandlerEffects;
 use hourhand_core::hex;
-use hourhand_core::job::facts::has_life;
-use hourhand_core::job::{Job, NewJob};
-use hourhand_core::outcome::{FailureReason, HistoryEvent, MESSAGE_BYTES_MAX, Outcome, capped};
-use hourhand_core::steps::history::{is_mismatch, may_have_run_step, since_last_step};
+use hourhand_core::job::{Job, Mark, NewJob};
+use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, Outcome, capped};
 use hourhand_core::steps::stored::{STEPS_ROOM_BYTES, WorkflowRunKey};
 use hourhand_core::steps::{Step, StepKind, TIMED_OUT, check_size, stored_bytes};
 use hourhand_handlers::Handler;
@@ -27,7 +25,6 @@ use crate::databases::attempt::record_caught_failure;
 use crate::databases::receipt::run_receipt_key;
 use crate::run::attempt::build_attempt_details;
 use crate::run::executor::JobExecutor;
-use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 
 /// The snooze of a job after an error of the store, and of a wait whose event is still undelivered.
@@ -93,7 +90,7 @@ impl WorkflowStepDriver {
     ) -> Settlement {
         let advancing = async {
             let run = self.on_io_runtime(self.clone().read_run()).await?;
-            let is_retried = self.is_retried().await?;
+            let is_retried = self.job.marks.has(Mark::Retried);
             if run.open().is_some() && !has_expired {
                 let waiting = self.clone().check_open_step(run, is_retried);
                 return self.on_io_runtime(waiting).await;
@@ -135,33 +132,18 @@ impl WorkflowStepDriver {
         Ok(run)
     }
 
-    /// Whether an operator has retried the run since its last step.
-    async fn is_retried(&self) -> Result<bool, StoreError> {
-        if !has_life(&self.job.job.meta) {
-            return Ok(false);
-        }
-
-        let history = self.read_history().await?;
-        Ok(since_last_step(&history).any(|event| event.event == "requeued"))
-    }
-
     /// Whether the open step may have run before, also without using an attempt.
-    async fn has_run_step_before(&self) -> Result<bool, StoreError> {
-        let history = self.read_history().await?;
-        Ok(may_have_run_step(&history, self.job.attempt))
-    }
+    fn has_run_step_before(&self) -> bool {
+        let marks = &self.job.marks;
 
-    async fn read_history(&self) -> Result<Vec<HistoryEvent>, StoreError> {
-        let views = read_job_views(&self.executor, &self.job).await;
-        let views = views.map_err(StoreError::not_ready)?;
-
-        Ok(views.into_iter().flat_map(|view| view.history).collect())
+        // A store that has lost data may have no marks of the earlier attempts.
+        marks.has(Mark::Tried) || u64::from(self.job.attempt) > marks.get(Mark::Mismatches) + 1
     }
 
     /// Refuses the retry of a completed run that has handed over. It would take the events of the present run.
     async fn check_not_handed_over(&self, run: &StoredWorkflowRun) -> Result<(), StoreError> {
         let job = &self.job.job;
-        let has_completed_before = job.facts().completed_us().is_some_and(|us| us != 0);
+        let has_completed_before = job.completed_us() != 0;
         if !has_completed_before {
             return Ok(());
         }
@@ -232,13 +214,11 @@ impl WorkflowStepDriver {
         };
 
         // Code that doesn't match the stored steps shows nothing about the failure that they hold.
-        let has_failed = match &settlement.outcome {
-            Outcome::Dead { reason, message }
-            | Outcome::Retry {
-                reason, message, ..
-            } => !is_mismatch(*reason, message),
-            _ => false,
-        };
+        let is_mismatch = self.job.mark(Mark::Mismatches) > self.job.marks.get(Mark::Mismatches);
+        let has_failed = matches!(
+            settlement.outcome,
+            Outcome::Dead { .. } | Outcome::Retry { .. }
+        ) && !is_mismatch;
         if has_failed
             && is_retried
             && let Some(last) = run.steps.last_mut().filter(|step| step.holds_failure())
@@ -264,9 +244,11 @@ impl WorkflowStepDriver {
         };
         match &mut settlement.outcome {
             Outcome::Completed { .. } => {}
-            Outcome::Dead { reason, message } if new_step.catches_failure => {
-                let is_only_attempt =
-                    !run.repeats_step() && matches!(self.has_run_step_before().await, Ok(false));
+            // A step that may have committed has not failed for certain.
+            Outcome::Dead { reason, message }
+                if new_step.catches_failure && !self.job.has_mark(Mark::Unconfirmed) =>
+            {
+                let is_only_attempt = !run.repeats_step() && !self.has_run_step_before();
                 new_step
                     .step
                     .end_with_caught_failure(*reason, message.clone(), is_only_attempt);
@@ -386,6 +368,7 @@ impl WorkflowStepDriver {
     pub(super) fn snoozed_settlement(&self, delay_ms: u64, reason: String) -> Settlement {
         let details = AttemptDetails {
             note: Some(reason),
+            is_no_start: true,
             ..self.attempt_details()
         };
         self.settlement(Outcome::Snoozed { delay_ms }, details)

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use hourhand_core::outcome::SandboxOutcome;
-use hourhand_core::steps::history::mark_as_mismatch;
+use hourhand_core::job::Mark;
+use hourhand_core::outcome::{MESSAGE_BYTES_MAX, SandboxOutcome, capped};
 use hourhand_handlers::route::{HandlerVersionRoute, JobWorkflowRole, NoVersionWithSteps};
 use hourhand_store::{ClaimedJob, Settlement};
 
@@ -135,6 +135,7 @@ async fn attempt_step(
 
     // Not in the sandbox: trials, replays and shadows have only one version, so a mismatch is permanent there.
     if report.is_step_mismatch {
+        job.set_mark(Mark::Mismatches, job.marks.get(Mark::Mismatches) + 1);
         report.outcome = make_mismatch_retryable(report.outcome);
     }
 
@@ -154,7 +155,9 @@ fn make_mismatch_retryable(end: SandboxOutcome) -> SandboxOutcome {
 
     SandboxOutcome::Failed {
         reason,
-        message: mark_as_mismatch(message),
+        // With room for the step's title.
+        message: capped(message, MESSAGE_BYTES_MAX / 2)
+            + " (the code doesn't match the stored steps)",
         after_ms: None,
     }
 }

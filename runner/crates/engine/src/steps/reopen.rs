@@ -1,6 +1,6 @@
 //! Takes back the failure in a run's last step, when the run fails again after an operator's retry.
 
-use hourhand_core::job::JobView;
+use hourhand_core::job::{JobView, Mark};
 use hourhand_core::steps::{Step, StepKind};
 use hourhand_store::{JobChange, JobRef, Store, StoreError};
 
@@ -57,8 +57,8 @@ async fn was_any_retried(
     call: &Step,
 ) -> Result<bool, StoreError> {
     let was_retried = |view: &JobView| {
-        let last_retry = view.history.iter().rfind(|entry| entry.event == "requeued");
-        last_retry.is_some_and(|retry| Some(retry.at_us / 1_000) >= call.ended_ms)
+        let requeued_ms = view.marks.get(Mark::RequeuedAt) / 1_000;
+        view.marks.has(Mark::RequeuedAt) && Some(requeued_ms) >= call.ended_ms
     };
 
     for child in children {

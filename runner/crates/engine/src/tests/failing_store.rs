@@ -241,7 +241,6 @@ pass_to_inner_store! {
     FindJobs {
         fn find(queue: Option<&Name>, id: &JobId) -> Vec<JobView>;
         fn list(query: &JobListQuery) -> Page<JobView>;
-        fn life(job: &JobRef) -> Option<JobRanOrRequeuedFlags>;
         fn awaited_batch(job: &JobRef) -> Option<String>;
     }
     JobIdReservationStore {

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
-use hourhand_core::outcome::{HistoryEvent, SandboxOutcome};
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::HandlerVersionRoute;
 use hourhand_sandbox::grants::OriginPattern;
@@ -14,14 +13,16 @@ use super::origins::{
     OpenWebhookRequest, WebhookCrashIsolationGuard, WebhookRequestResult,
     WebhookServerStatesByOrigin, webhook_origin,
 };
-use super::rule::{
-    ISOLATION_WAIT_NOTE, WebhookAttemptVerdict, WebhookFailureHistory, judge_delivery,
-};
+use super::rule::{WebhookAttemptVerdict, WebhookFailure, WebhookFailureHistory, judge_delivery};
 use crate::run::ended_attempt::{FinalReport, ReportSource};
 use crate::run::executor::JobExecutor;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::effective_limits;
 
+/// Begins the note or the error after a request that may have started the function.
+const MAY_HAVE_RUN_NOTE: &str = "may have run: ";
+/// The note of a job that snoozes because another job holds the long isolation.
+const ISOLATION_WAIT_NOTE: &str = "waits for another job that may have crashed the receiver";
 /// A proxy's rate limit may let a probe pass, and so reject the request directly after it. Each
 /// rejection adds this pause.
 const PAUSE_FOR_RATE_LIMIT: Duration = Duration::from_secs(1);
@@ -48,14 +49,13 @@ impl<'a> WebhookAttempt<'a> {
         executor: &JobExecutor,
         job: &ActiveJob,
         route: &HandlerVersionRoute,
-        history: &[HistoryEvent],
     ) -> Option<Self> {
         let handler = &route.handler;
         let stable = &route.stable;
         let origin = webhook_origin(stable)?;
         let has_other_endpoint = stable.version != handler.version
             && endpoint_settings(stable) != endpoint_settings(handler);
-        let earlier_failures = WebhookFailureHistory::from_history(history);
+        let earlier_failures = WebhookFailureHistory::from_marks(&job.marks);
 
         let isolation_guard = match earlier_failures.isolation {
             Some(period) => origins.isolation_locks(origin).acquire(period).await,
@@ -116,7 +116,12 @@ impl<'a> WebhookAttempt<'a> {
         mut report: SandboxAttemptReport,
     ) -> FinalReport {
         if self.lacks_isolation_lock() {
-            return self.snooze(job, report, ISOLATION_WAIT_NOTE.to_owned());
+            return self.snooze(
+                job,
+                report,
+                WebhookFailure::IsolationWait,
+                ISOLATION_WAIT_NOTE.to_owned(),
+            );
         }
 
         let (delivery, reason) = match &report.outcome {
@@ -131,7 +136,7 @@ impl<'a> WebhookAttempt<'a> {
             }
         };
         let (Some(delivery), Some(webhook)) = (delivery, &handler.grants.webhook) else {
-            return FinalReport::ran(report);
+            return counted(job, report);
         };
 
         let is_about_origin = match delivery {
@@ -140,10 +145,10 @@ impl<'a> WebhookAttempt<'a> {
             _ => !self.has_other_endpoint,
         };
         if !is_about_origin {
-            return FinalReport::ran(report);
+            return counted(job, report);
         }
         let Some(request) = self.request.take() else {
-            return FinalReport::ran(report);
+            return counted(job, report);
         };
 
         let verdict = judge_delivery(delivery, self.is_repeat_after_good_probe);
@@ -168,21 +173,28 @@ impl<'a> WebhookAttempt<'a> {
 
         let reason = reason.unwrap_or_default();
         match verdict {
-            WebhookAttemptVerdict::Counts => FinalReport::ran(report),
+            WebhookAttemptVerdict::Counts => counted(job, report),
             WebhookAttemptVerdict::Release if !may_block_others => {
                 report.outcome = SandboxOutcome::Released(reason);
                 FinalReport::new(report, ReportSource::NotStarted)
             }
             WebhookAttemptVerdict::Release | WebhookAttemptVerdict::Snooze => {
-                self.snooze(job, report, reason)
+                self.snooze(job, report, WebhookFailure::Rejected, reason)
             }
-            WebhookAttemptVerdict::MayHaveRun => {
-                self.snooze(job, report, format!("{MAY_HAVE_RUN_NOTE}{reason}"))
-            }
+            WebhookAttemptVerdict::MayHaveRun => self.snooze(
+                job,
+                report,
+                WebhookFailure::MayHaveRun,
+                format!("{MAY_HAVE_RUN_NOTE}{reason}"),
+            ),
             WebhookAttemptVerdict::MayHaveRunAgain => {
                 if let SandboxOutcome::Failed { message, .. } = &mut report.outcome {
                     message.insert_str(0, MAY_HAVE_RUN_NOTE);
                 }
+                record_failures(
+                    job,
+                    self.earlier_failures.after(WebhookFailure::MayHaveRunAgain),
+                );
                 FinalReport::ran(report)
             }
         }
@@ -192,15 +204,35 @@ impl<'a> WebhookAttempt<'a> {
         &self,
         job: &ActiveJob,
         mut report: SandboxAttemptReport,
+        failure: WebhookFailure,
         note: String,
     ) -> FinalReport {
         job.log.warn(&note);
+        record_failures(job, self.earlier_failures.after(failure));
 
         // Jitter spreads the jobs that have failed together.
         let jitter = 1.0 - crate::shared::random_unit() / 2.0;
         let delay = self.earlier_failures.next_snooze().mul_f64(jitter);
         report.outcome = SandboxOutcome::Snoozed(delay.as_millis() as u64);
-        FinalReport::new(report, ReportSource::Postponed(note))
+        let is_start = failure == WebhookFailure::MayHaveRun;
+        FinalReport::new(report, ReportSource::Postponed { note, is_start })
+    }
+}
+
+/// Lets a run count as it has ended. A failure or a snooze of its own ends the job's earlier failures.
+fn counted(job: &ActiveJob, report: SandboxAttemptReport) -> FinalReport {
+    if matches!(
+        report.outcome,
+        SandboxOutcome::Failed { .. } | SandboxOutcome::Snoozed(_)
+    ) {
+        record_failures(job, WebhookFailureHistory::default());
+    }
+    FinalReport::ran(report)
+}
+
+fn record_failures(job: &ActiveJob, failures: WebhookFailureHistory) {
+    for (mark, value) in failures.to_marks() {
+        job.set_mark(mark, value);
     }
 }
 

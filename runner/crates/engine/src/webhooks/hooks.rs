@@ -9,8 +9,8 @@ use hourhand_sandbox::GuestJob;
 use hourhand_store::Settlement;
 
 use super::attempt::WebhookAttempt;
-use super::key::{read_history, webhook_key};
 use super::origins::WebhookServerStatesByOrigin;
+use crate::databases::receipt::idempotency_key;
 use crate::liveness::heartbeat_listener::{HeartbeatListener, OutgoingHeartbeat};
 use crate::run::attempt::JobAttempt;
 use crate::run::executor::JobExecutor;
@@ -56,8 +56,8 @@ async fn send_job(
     job: &Arc<ActiveJob>,
     route: &HandlerVersionRoute,
 ) -> Option<Settlement> {
-    let history = read_history(executor, job).await?;
-    let key = webhook_key(executor, job, &history).await?;
+    // A retry of a completed job gets another key, or the application would drop it as a duplicate.
+    let key = idempotency_key(&executor.served.namespace, &job.job, job.job.life_us());
     let mut guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
     guest_job
         .facts
@@ -65,7 +65,7 @@ async fn send_job(
 
     // `None` for a candidate whose stable version is no webhook.
     let request = tokio::select! {
-        request = WebhookAttempt::begin(origins, executor, job, route, &history) => request,
+        request = WebhookAttempt::begin(origins, executor, job, route) => request,
         _ = job.stop.stopped() => return None,
     };
 

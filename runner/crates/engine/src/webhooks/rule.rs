@@ -1,20 +1,16 @@
 //! Decides whether a webhook's request uses an attempt. No IO.
 //!
 //! A request is *free* (uses no attempt) only if the function can't have started. An ambiguous
-//! failure is free too, but leaves a note in the job's history. The job's next request then follows
+//! failure is free too, but leaves a mark on the job. The job's next request then follows
 //! a probe, and counts if that probe was good.
 
 use std::time::Duration;
 
-use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
-use hourhand_core::outcome::HistoryEvent;
+use hourhand_core::job::{JobMarks, Mark};
 use hourhand_sandbox::WebhookDeliveryStatus;
 
 use super::origins::WebhookCrashIsolationPeriod;
 
-/// The note of a job that snoozes because another job holds [`WebhookCrashIsolationPeriod::Long`].
-pub(super) const ISOLATION_WAIT_NOTE: &str =
-    "waits for another job that may have crashed the receiver";
 /// A job snoozes for this time after its first free failure, and then for twice as long each time.
 const SNOOZE_FIRST: Duration = Duration::from_secs(1);
 const SNOOZE_MAX: Duration = Duration::from_secs(60);
@@ -56,6 +52,19 @@ pub(super) fn judge_delivery(
     }
 }
 
+/// A request that has got no answer of the receiver, or was not sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WebhookFailure {
+    /// Another job holds [`WebhookCrashIsolationPeriod::Long`].
+    IsolationWait,
+    /// The function has not started.
+    Rejected,
+    /// See [`WebhookAttemptVerdict::MayHaveRun`].
+    MayHaveRun,
+    /// See [`WebhookAttemptVerdict::MayHaveRunAgain`].
+    MayHaveRunAgain,
+}
+
 /// A job's failures since the receiver's last answer for it, or since an operator's retry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct WebhookFailureHistory {
@@ -68,34 +77,52 @@ pub(super) struct WebhookFailureHistory {
 }
 
 impl WebhookFailureHistory {
-    pub(super) fn from_history(history: &[HistoryEvent]) -> Self {
-        let mut failures = Self::default();
-        for event in history {
-            let note = event.message.as_deref();
-            let may_have_run = note.is_some_and(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
-            if may_have_run {
-                failures.rejections = 0;
-            }
+    pub(super) fn from_marks(marks: &JobMarks) -> Self {
+        let count = |mark| marks.get(mark).try_into().unwrap_or(u32::MAX);
+        let isolation = if marks.has(Mark::MayHaveRunAgain) {
+            Some(WebhookCrashIsolationPeriod::Long)
+        } else {
+            marks
+                .has(Mark::MayHaveRun)
+                .then_some(WebhookCrashIsolationPeriod::Short)
+        };
 
-            match event.event.as_str() {
-                "retry" if may_have_run => {
-                    failures.isolation = Some(WebhookCrashIsolationPeriod::Long)
-                }
-                "snoozed" if may_have_run => {
-                    failures.free_failures += 1;
-                    failures
-                        .isolation
-                        .get_or_insert(WebhookCrashIsolationPeriod::Short);
-                }
-                "snoozed" if note.is_some() => {
-                    failures.free_failures += 1;
-                    failures.rejections += u32::from(note != Some(ISOLATION_WAIT_NOTE));
-                }
-                "retry" | "snoozed" | "requeued" => failures = Self::default(),
-                _ => {}
+        Self {
+            free_failures: count(Mark::FreeFailures),
+            isolation,
+            rejections: count(Mark::Rejections),
+        }
+    }
+
+    pub(super) fn to_marks(self) -> [(Mark, u32); 4] {
+        let is_long = self.isolation == Some(WebhookCrashIsolationPeriod::Long);
+        [
+            (Mark::FreeFailures, self.free_failures),
+            (Mark::MayHaveRun, self.isolation.is_some().into()),
+            (Mark::MayHaveRunAgain, is_long.into()),
+            (Mark::Rejections, self.rejections),
+        ]
+    }
+
+    pub(super) fn after(mut self, failure: WebhookFailure) -> Self {
+        match failure {
+            WebhookFailure::IsolationWait => self.free_failures += 1,
+            WebhookFailure::Rejected => {
+                self.free_failures += 1;
+                self.rejections += 1;
+            }
+            WebhookFailure::MayHaveRun => {
+                self.free_failures += 1;
+                self.rejections = 0;
+                self.isolation
+                    .get_or_insert(WebhookCrashIsolationPeriod::Short);
+            }
+            WebhookFailure::MayHaveRunAgain => {
+                self.rejections = 0;
+                self.isolation = Some(WebhookCrashIsolationPeriod::Long);
             }
         }
-        failures
+        self
     }
 
     pub(super) fn are_many(self) -> bool {
@@ -111,7 +138,6 @@ impl WebhookFailureHistory {
 #[cfg(test)]
 mod tests {
     use WebhookAttemptVerdict::{Counts, MayHaveRun, MayHaveRunAgain, Release, Snooze};
-    use hourhand_core::job::notes::CompletionNote;
 
     use super::*;
 
@@ -133,55 +159,39 @@ mod tests {
     }
 
     #[test]
-    fn a_job_needs_a_probe_until_it_gets_an_answer_or_is_requeued() {
-        let event = |(word, message): &(&str, Option<&str>)| HistoryEvent {
-            at_us: 0,
-            event: (*word).to_owned(),
-            attempt: 1,
-            runner: None,
-            handler: None,
-            reason: None,
-            message: message.map(str::to_owned),
-            cpu: None,
-            completion: CompletionNote::default(),
-        };
-        let free = ("snoozed", Some("may have run: POST"));
-        let counted = ("retry", Some("may have run: POST"));
-        let turned_away = ("snoozed", Some("POST: may have run: "));
+    fn a_job_needs_a_probe_once_it_may_have_run() {
+        use WebhookCrashIsolationPeriod::{Long, Short};
+        use WebhookFailure::{IsolationWait, MayHaveRun, MayHaveRunAgain, Rejected};
 
         for (events, isolation, snooze_s) in [
             (vec![], None, 1),
-            (vec![turned_away], None, 2),
-            (
-                vec![free, turned_away],
-                Some(WebhookCrashIsolationPeriod::Short),
-                4,
-            ),
-            (
-                vec![turned_away, free],
-                Some(WebhookCrashIsolationPeriod::Short),
-                4,
-            ),
-            (
-                vec![counted, ("snoozed", Some(ISOLATION_WAIT_NOTE))],
-                Some(WebhookCrashIsolationPeriod::Long),
-                2,
-            ),
-            (vec![free; 40], Some(WebhookCrashIsolationPeriod::Short), 60),
-            (
-                vec![free, counted, free],
-                Some(WebhookCrashIsolationPeriod::Long),
-                4,
-            ),
-            (vec![free, ("retry", Some("POST"))], None, 1),
-            (vec![free, ("snoozed", None)], None, 1),
-            (vec![free, ("requeued", Some("by ada"))], None, 1),
+            (vec![Rejected], None, 2),
+            (vec![MayHaveRun, Rejected], Some(Short), 4),
+            (vec![Rejected, MayHaveRun], Some(Short), 4),
+            (vec![MayHaveRunAgain, IsolationWait], Some(Long), 2),
+            (vec![MayHaveRun; 40], Some(Short), 60),
+            (vec![MayHaveRun, MayHaveRunAgain, MayHaveRun], Some(Long), 4),
         ] {
-            let failures =
-                WebhookFailureHistory::from_history(&Vec::from_iter(events.iter().map(event)));
+            let mut marks = JobMarks::default();
+            for failure in &events {
+                for (mark, value) in WebhookFailureHistory::from_marks(&marks)
+                    .after(*failure)
+                    .to_marks()
+                {
+                    marks.set(mark, value);
+                }
+            }
+
+            let failures = WebhookFailureHistory::from_marks(&marks);
             assert_eq!(failures.isolation, isolation, "{events:?}");
-            assert_eq!(failures.rejections > 0, events.last() == Some(&turned_away));
+            assert_eq!(failures.rejections > 0, events.last() == Some(&Rejected));
             assert_eq!(failures.next_snooze().as_secs(), snooze_s, "{events:?}");
+
+            marks.record_requeue(1);
+            assert_eq!(
+                WebhookFailureHistory::from_marks(&marks),
+                WebhookFailureHistory::default()
+            );
         }
     }
 }

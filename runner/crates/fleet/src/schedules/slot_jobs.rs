@@ -1,13 +1,13 @@
 //! Reads what has become of the jobs of schedules, for commands and for runners.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use hourhand_core::job::{Job, JobState, JobView, TokenBatchNameSuffix};
+use hourhand_core::job::{Job, JobState, Mark, TokenBatchNameSuffix};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{
     OverlapLockHolder, OverlapPolicy, Schedule, ScheduleRecord, ScheduleSlotJobState, job_source,
     slot_id,
 };
-use hourhand_store::{FindJobs, JobRef, QueueSelection, Store, StoreError};
+use hourhand_store::{FindJobs, QueueSelection, Store, StoreError};
 
 use crate::delay::ProblemCause;
 use crate::liveness::{is_lane_served, serving_runners};
@@ -39,7 +39,7 @@ pub async fn read_slot_job(
     if view.state.is_finished() {
         return Ok(ScheduleSlotJobState::Ended);
     }
-    if view.state == JobState::Running || has_run(store, &view).await? {
+    if view.state == JobState::Running || view.marks.has(Mark::Started) {
         return Ok(ScheduleSlotJobState::Started);
     }
 
@@ -48,15 +48,6 @@ pub async fn read_slot_job(
         due_ms: view.due_ms,
         deadline_ms: view.job.deadline_ms(),
     })
-}
-
-/// Whether a job has had a run before its current lease, if any.
-pub async fn has_run(store: &dyn FindJobs, view: &JobView) -> Result<bool, StoreError> {
-    let job = JobRef {
-        queue: view.job.queue.clone(),
-        id: view.job.id.clone(),
-    };
-    Ok(store.life(&job).await?.is_some_and(|life| life.has_run))
 }
 
 /// Whether the schedule's `overlap` applies to a job.
@@ -96,14 +87,10 @@ pub async fn find_holder(
     };
     // A requeued job must take the schedule again: its ordering key may be with a job that waits for
     // the schedule.
-    let was_requeued = || {
-        view.history
-            .iter()
-            .any(|entry| entry.event == "requeued" && entry.at_us / 1_000 > holder.since_ms)
-    };
-    let has_ended = view.state.is_finished() || is_past_deadline() || was_requeued();
+    let was_requeued = view.marks.get(Mark::RequeuedAt) / 1_000 > holder.since_ms;
+    let has_ended = view.state.is_finished() || is_past_deadline() || was_requeued;
 
-    let holds = view.state == JobState::Running || (!has_ended && has_run(store, &view).await?);
+    let holds = view.state == JobState::Running || (!has_ended && view.marks.has(Mark::Started));
     Ok((holds && overlap_applies_to(name, &record.schedule, &view.job)).then_some(holder))
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::cpu_usage::CpuUsage;
+use hourhand_core::job::MarkChanges;
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
@@ -69,6 +70,7 @@ fn verdict_for(queues: Vec<QueueCounts>) -> FleetHealthVerdict {
 
 fn settlement(kind: &str, outcome: Outcome, run: Option<AttemptDetails>) -> Settlement {
     Settlement {
+        marks: MarkChanges::default(),
         lease: Lease {
             record: 1,
             session: SessionId("s".into()),
@@ -93,6 +95,7 @@ fn settlement(kind: &str, outcome: Outcome, run: Option<AttemptDetails>) -> Sett
 
 fn run_details(lateness_us: u64) -> AttemptDetails {
     AttemptDetails {
+        is_no_start: false,
         started_us: 1,
         duration_us: 2_000,
         lateness_us,

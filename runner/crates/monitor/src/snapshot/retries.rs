@@ -83,7 +83,7 @@ impl RetryingJob {
         // A job that has snoozed had recovered from its earlier failures.
         let since_last_snooze = view
             .history
-            .rsplit(|event| event.event == "snoozed")
+            .rsplit(|event| matches!(&*event.event, "snoozed" | "step"))
             .next()
             .unwrap_or_default();
         let failures = || {

@@ -8,7 +8,7 @@ use hourhand_admin::operate::search::SEARCH_TIME_BUDGET;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::steps::history::since_last_step;
+use hourhand_core::outcome::since_last_step;
 use hourhand_store::store_view::LastHourCounts;
 use hourhand_store::{FindJobs, JobListQuery, StoreError};
 

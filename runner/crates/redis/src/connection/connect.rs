@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hourhand_store::StoreError;
+use hourhand_store::{StoreError, StoreErrorCause};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, RedisConnectionInfo};
 
@@ -24,11 +24,13 @@ const VERSION_MIN: u32 = 7;
 const INCOMPATIBLE_SERVERS: [(&str, &str); 1] = [("dragonfly_version:", "Dragonfly")];
 
 /// The number of [`probe_commands`].
-const PROBE_COUNT: usize = 7;
+const PROBE_COUNT: usize = 9;
 /// The positions of some of them.
 const STORE_PROBE: usize = 4;
 const INFO_PROBE: usize = 5;
 const DATABASE_PROBE: usize = 6;
+const SEQUENCE_PROBE: usize = 7;
+const SHARDS_PROBE: usize = 8;
 
 /// A connection, and its traffic.
 pub(crate) type MonitoredConnection = (MultiplexedConnection, Arc<TrafficMonitor>);
@@ -161,7 +163,7 @@ pub(crate) async fn connect_to_primary(
 fn probe_commands(keys: &RedisKeyNames) -> [Cmd; PROBE_COUNT] {
     [
         info_command("server"),
-        layout::read_command(keys),
+        Cmd::hget(keys.global("meta"), "layout"),
         keys.gates_permission_probe(),
         keys.journals_permission_probe(),
         // A server that evicts may have kept only one of them.
@@ -171,6 +173,8 @@ fn probe_commands(keys: &RedisKeyNames) -> [Cmd; PROBE_COUNT] {
             .clone(),
         RedisServerInfo::info_command(),
         database::read_command(keys),
+        Cmd::get(keys.global("seq")),
+        Cmd::hget(keys.global("meta"), "shards"),
     ]
 }
 
@@ -216,7 +220,7 @@ fn check_probe_replies(
     }
 
     logged_in.check_database(label)?;
-    check_layout(layout, keys, label)?;
+    check_layout(layout, &logged_in.replies, keys, label)?;
 
     let is_denied =
         |reply: &HandshakeReply| matches!(reply, Err(reason) if reason.starts_with("NOPERM "));
@@ -225,26 +229,46 @@ fn check_probe_replies(
     Ok(())
 }
 
-/// Rejects data with a newer layout. `reply` is the reply to [`layout::read_command`].
+/// Rejects data with another layout, and shards that these keys don't reach.
 ///
 /// # Errors
-/// [`StoreError::Refused`] with both versions, or the server's error if it is not ready.
+/// What to do about that, or the server's error if it is not ready.
 fn check_layout(
-    reply: &HandshakeReply,
+    in_meta: &HandshakeReply,
+    replies: &[HandshakeReply],
     keys: &RedisKeyNames,
     label: &str,
 ) -> Result<(), StoreError> {
+    let in_meta = stored_text(in_meta, label)?;
+    let sequence = stored_text(&replies[SEQUENCE_PROBE], label)?;
+    if let Some(found) = layout::other_layout(in_meta, sequence) {
+        let error = layout::mismatch_error(label, found);
+        if !(keys.accepts_older_layout && error.is_caused_by(StoreErrorCause::OlderFormat)) {
+            return Err(error);
+        }
+    }
+
+    let shard_map_version = stored_text(&replies[SHARDS_PROBE], label)?;
+    if keys.shard().is_none()
+        && shard_map_version
+            .parse()
+            .is_ok_and(|version: u64| version > 0)
+    {
+        return Err(StoreError::refused(format!(
+            "{label} holds a namespace with shards: expected the URL of its cluster (redis+cluster://), and in a Rust program \
+             `ClusterStore` instead of `RedisStore`"
+        )));
+    }
+    Ok(())
+}
+
+/// The value that a probe has read. It is empty after a missing permission, or another program's data in our key: later
+/// calls will report those.
+fn stored_text<'a>(reply: &'a HandshakeReply, label: &str) -> Result<&'a str, StoreError> {
     match reply {
-        Ok(version) => match version.parse::<u64>() {
-            Ok(layout) if layout > layout::max_supported(keys) => {
-                Err(StoreError::refused(layout::too_new_message(label, version)))
-            }
-            _ => Ok(()),
-        },
+        Ok(text) => Ok(text),
         Err(reason) => match error_from_line(reason, label) {
-            // A missing permission, or another program's data in our key. Later calls will report
-            // it.
-            StoreError::Refused { .. } => Ok(()),
+            StoreError::Refused { .. } => Ok(""),
             error => Err(error),
         },
     }

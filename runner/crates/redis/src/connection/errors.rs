@@ -37,9 +37,8 @@ const RECONNECT_CODES: [&str; 7] = [
 const REDIRECT_CODES: [&str; 3] = ["MOVED", "ASK", "TRYAGAIN"];
 /// Error codes of a busy server. The connection is fine.
 const BUSY_CODES: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
-/// The error code that a script returns when the data has a newer layout than this program
-/// supports.
-const NEWER_LAYOUT_CODE: &str = "HOURHAND_LAYOUT";
+/// The error code that a script returns when the data has another layout, whose number follows.
+const LAYOUT_CODE: &str = "HOURHAND_LAYOUT";
 /// Error codes that an operator must act on. Until then, reconnecting doesn't help.
 const REFUSED_CODES: [&str; 6] = [
     "WRONGPASS",
@@ -47,7 +46,7 @@ const REFUSED_CODES: [&str; 6] = [
     "NOPERM",
     "NOPROTO",
     "DENIED",
-    NEWER_LAYOUT_CODE,
+    LAYOUT_CODE,
 ];
 
 /// How servers reject a call for its size. A retry gets the same error, and the server may close
@@ -149,7 +148,7 @@ fn error_from_code(code: &str, detail: &str, label: &str) -> StoreError {
             StoreError::refused(format!("{label}: key {detail}; {FOREIGN_DATA_ADVICE}"))
         }
         "HOURHAND_ELSEWHERE" => shard_changed_error(label),
-        NEWER_LAYOUT_CODE => StoreError::refused(layout::too_new_message(label, detail)),
+        LAYOUT_CODE => layout::mismatch_error(label, detail.split(' ').next().unwrap_or_default()),
         "WRONGTYPE" => StoreError::refused(format!(
             "{label}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"
         )),

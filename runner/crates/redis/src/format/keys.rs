@@ -130,6 +130,8 @@ pub(crate) struct RedisKeyNames {
     /// The same for journals. Without that permission, a removed job leaves its journals to the
     /// next prune of another user.
     may_use_journals: AtomicBool,
+    /// Whether connections accept data that needs a migration.
+    pub(crate) accepts_older_layout: bool,
     /// The database number of the URL, while `meta` lacks it (connection/database.rs).
     pub(crate) database_to_store: parking_lot::Mutex<Option<i64>>,
     /// The keys that lua/enqueue.lua takes, in its order.
@@ -164,6 +166,7 @@ impl RedisKeyNames {
             globals,
             may_use_gates: AtomicBool::new(false),
             may_use_journals: AtomicBool::new(true),
+            accepts_older_layout: false,
             database_to_store: parking_lot::Mutex::default(),
             enqueue,
             tokens,

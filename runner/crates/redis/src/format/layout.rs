@@ -1,51 +1,50 @@
-//! The layout version, which defines the Redis keys that exist and what they hold.
+//! The number of the layout, which defines the Redis keys that exist and what they hold.
 //!
-//! A program rejects data with a newer layout before it writes anything. It reads the version on
-//! each new connection. A runner also sends its own version with each heartbeat
-//! (lua/work/heartbeat.lua), so a running one detects a newer layout too. The heartbeat stores the
-//! version if there is none.
-//!
-//! The earliest programs with layout 1 neither write nor read the version, and may run alongside
-//! newer ones. So data that they cannot handle must be stored where they do not look, whatever the
-//! version is.
+//! A program checks it on each new connection, and a runner also with each heartbeat. It stands in `meta`, and before the
+//! number of the sequence, where each script that creates jobs finds it (lua/includes/sequence.lua).
 
-use redis::Cmd;
+use hourhand_store::{StoreError, StoreErrorCause};
 
-use super::keys::RedisKeyNames;
+/// Any change of keys or values that the previous release would misread needs a higher number, here and in
+/// lua/includes/limits.lua.
+const LAYOUT: u64 = 3;
+/// Stands in place of the number during a migration.
+const MIGRATING: &str = "migrating";
 
-/// The layout version of a namespace with shards. Without shards it is 1. Any change of keys or
-/// values that the previous release would misread needs a higher version.
-pub(crate) const SHARDED_LAYOUT: u64 = 2;
-const UNSHARDED_LAYOUT: u64 = 1;
+/// The layout of a store that doesn't have this program's, by the field `layout` of `meta` and the key `seq`. Either may be empty.
+pub(crate) fn other_layout<'a>(in_meta: &'a str, sequence: &'a str) -> Option<&'a str> {
+    let in_sequence = match sequence.split_once(':') {
+        Some((layout, _)) => layout,
+        None if sequence.parse::<u64>().is_ok() => "1",
+        None => "",
+    };
 
-/// The highest layout that a store with these keys can work on.
-pub(crate) fn max_supported(keys: &RedisKeyNames) -> u64 {
-    if keys.shard().is_some() {
-        SHARDED_LAYOUT
-    } else {
-        UNSHARDED_LAYOUT
-    }
+    let is_other =
+        |text: &&str| *text == MIGRATING || text.parse().is_ok_and(|number: u64| number != LAYOUT);
+    [in_meta, in_sequence].into_iter().find(is_other)
 }
 
-/// The field of the key `meta` that holds the layout version. Without it, the data has layout 1.
-const LAYOUT_FIELD: &str = "layout";
-
-/// The command that reads the layout version.
-pub(crate) fn read_command(keys: &RedisKeyNames) -> Cmd {
-    let mut cmd = redis::cmd("HGET");
-    cmd.arg(keys.global("meta")).arg(LAYOUT_FIELD);
-    cmd
-}
-
-/// The error message for data with a newer layout.
-pub(crate) fn too_new_message(label: &str, version: &str) -> String {
-    if version == SHARDED_LAYOUT.to_string() {
-        return format!(
-            "{label} holds a namespace with shards: expected the URL of its cluster (redis+cluster://), and in a Rust program \
-             `ClusterStore` instead of `RedisStore`"
-        );
-    }
-    format!(
-        "{label} holds data of layout {version}, and this Hourhand knows layouts up to {SHARDED_LAYOUT}: use a newer Hourhand"
+/// The error for a store with another layout.
+pub(crate) fn mismatch_error(label: &str, found: &str) -> StoreError {
+    let problem = match found.parse::<u64>() {
+        Ok(layout) if layout > LAYOUT => {
+            return StoreError::refused(format!(
+                "{label} holds data of layout {layout}, and this Hourhand knows layouts up to {LAYOUT}: use a newer Hourhand"
+            ));
+        }
+        Ok(_) => "holds the data of an earlier version: stop its runners, back it up, and run",
+        Err(_) => {
+            "is being migrated: wait for the end. If the migration was interrupted, continue it with"
+        }
+    };
+    StoreError::caused_by(
+        StoreErrorCause::OlderFormat,
+        format!("{label} {problem} `hourhand store migrate`"),
     )
+}
+
+/// The number of the sequence in the key `seq`; 0 if it is missing or damaged.
+pub(crate) fn sequence_number(sequence: &str) -> u64 {
+    let number = sequence.split_once(':').map(|(_, number)| number);
+    number.and_then(|number| number.parse().ok()).unwrap_or(0)
 }

@@ -94,14 +94,14 @@ macro_rules! lua {
 lua! {
     "work/": enqueue enqueue_plain claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
         prune trim apply_rows apply_changes;
-    "operate/": blocked cancel counts delete due_by_minute edit free_ids kept_ids life list locate pause purge recall
+    "operate/": blocked cancel counts delete due_by_minute edit free_ids kept_ids list locate pause purge recall
         release requeue reschedule resume view;
     "operate/batches/": batch batches delete_batch;
     "operate/keys/": backlog_step held_step key_jobs keys;
     "records/": add_token change_canaries change_schedules copy_journal add_minute_counts prune_journals minute_counts_since scan
         state_change state_delete state_read state_set withdraw_schedules write_journals;
     "maintain/": check_permissions check_references check_sequence copy_note count_jobs examine export
-        identity import key_types quarantine_key;
+        identity import key_types migrate quarantine_key;
     "shards/": arrive ask_ids depart has_room read_outbox shard_map wants_jobs;
 }
 
@@ -133,7 +133,6 @@ includes!(
     "commit_jobs",
     "commit_state",
     "damaged",
-    "deferred_cancel",
     "done",
     "due_since",
     "ended",
@@ -178,12 +177,12 @@ includes!(
     "row_rules",
     "rows",
     "schedules",
+    "sequence",
     "session",
     "stage",
     "state",
     "text_checks",
     "trimming",
-    "unconfirmed",
     "waiting"
 );
 

@@ -21,6 +21,7 @@ use hourhand_store::{
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::{NumberedLanes, push_lanes};
+use crate::format::layout::sequence_number;
 use crate::format::record::{
     ParsedJobHistory, has_batch_ended_flag, lane_of_record, parse_history, parse_lease,
     parse_progress, parse_record, parse_record_id, record_id_text,
@@ -60,7 +61,7 @@ impl ExportJobs for RedisStore {
             .connection
             .run_command(&cmd, ResendPolicy::Once)
             .await?;
-        let last = into_text(sequence)?.parse().unwrap_or(0);
+        let last = sequence_number(&into_text(sequence)?);
 
         Ok(CopySourceInfo {
             name,
@@ -307,7 +308,6 @@ fn read_exported_job(
             runner: &runner,
             cancel: recall == format!("{} {} c", lease.session, lease.token),
             has_receipts: sessions.may_have_receipts(&lease.session, &exported.job.kind),
-            may_have_committed_before: false,
             cost: LossCost::AttemptAndCrash,
         };
         exported.take_back(&lost, id_retention, now_us);
@@ -330,6 +330,7 @@ fn apply_history(job: &mut ExportedJob, past: &ParsedJobHistory<'_>, ended_ms: O
     job.due_ms = past.due_ms;
     job.place = past.order;
     job.result = Bytes::copy_from_slice(past.result);
+    job.marks = past.marks.clone();
     job.events = past.events;
     job.history = Bytes::copy_from_slice(past.history);
 

@@ -259,13 +259,14 @@ fn encode_past(exported: &ExportedJob, record_bytes: usize) -> Vec<u8> {
         crashes,
         due_ms,
         events,
+        marks,
         result,
         ..
     } = exported;
     let order = record_id_text(exported.place);
     let result_bytes = result.len();
     let header = format!(
-        "{state} {attempt} {max_attempts} {crashes} {due_ms} {order} {size} {expire_ms} {forget_ms} - 0 {events}\n{result_bytes}:"
+        "{state} {attempt} {max_attempts} {crashes} {due_ms} {order} {size} {expire_ms} {forget_ms} - 0 {events} {marks}\n{result_bytes}:"
     );
 
     [header.as_bytes(), result, b",", &exported.history].concat()

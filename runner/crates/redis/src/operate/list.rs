@@ -6,21 +6,20 @@ use std::collections::HashMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Mark};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{lasting_name, named_record};
 use hourhand_store::operate::listing::{
     ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, lane_wanted, skips_untried, wanted,
 };
-use hourhand_store::{
-    FindJobs, JobListQuery, JobRanOrRequeuedFlags, JobRef, Lane, Page, StoreError,
-};
+use hourhand_store::{FindJobs, JobListQuery, JobRef, Lane, Page, StoreError};
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::NumberedLanes;
 use crate::format::record::{
-    RECORD_ID_DIGITS, has_batch_ended_flag, parse_lease, parse_record, record_id_text,
+    RECORD_ID_DIGITS, has_batch_ended_flag, parse_history, parse_lease, parse_record,
+    record_id_text,
 };
 use crate::format::reply::{ArrayReplyReader, into_bytes};
 use crate::format::scan::SCAN_START;
@@ -161,31 +160,10 @@ impl FindJobs for RedisStore {
         };
 
         // Earlier versions started a last job without setting the flag.
-        let has_run = self.life(job).await?.is_some_and(|life| life.has_run);
+        let past = self.read_entry("past", location.record).await?;
+        let has_run = parse_history(&past).is_some_and(|past| past.marks.has(Mark::Started));
         let has_final_counts = has_batch_ended_flag(&record) || has_run;
         Ok((!has_final_counts).then(|| batch.to_owned()))
-    }
-
-    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
-        let Some(location) = self.locate_one(job).await? else {
-            return Ok(None);
-        };
-
-        let script = &self.scripts.life;
-        let args = [record_id_text(location.record)];
-        let reply = self
-            .connection
-            .run_script(script, self.keys.job_keys(), &args, ResendPolicy::Once)
-            .await?;
-        let mut flags = ArrayReplyReader::new(reply)?;
-        if flags.is_empty() {
-            return Ok(None);
-        }
-
-        Ok(Some(JobRanOrRequeuedFlags {
-            has_run: flags.next_number::<u8>()? > 0,
-            was_requeued: flags.next_number::<u8>()? > 0,
-        }))
     }
 }
 

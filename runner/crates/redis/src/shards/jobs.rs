@@ -7,8 +7,8 @@ use hourhand_store::checks::check_logs;
 use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
     AttemptLog, ChangeJobs, FindJobs, JobAmendment, JobChange, JobChangeOutcome,
-    JobIdReservationStore, JobListQuery, JobLogStore, JobRanOrRequeuedFlags, JobRef, JournalStore,
-    JournalWrite, LogWrite, Page, ReservedJobId, SettleReply, StoreError, StoredJournal,
+    JobIdReservationStore, JobListQuery, JobLogStore, JobRef, JournalStore, JournalWrite, LogWrite,
+    Page, ReservedJobId, SettleReply, StoreError, StoredJournal,
 };
 
 use super::{ClusterStore, HOME_SHARD, call_per_shard, localize_leases};
@@ -93,13 +93,6 @@ impl FindJobs for ClusterStore {
 
     async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {
         self.shard_holding(job).await?.awaited_batch(job).await
-    }
-
-    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
-        match self.shard_holding(job).await?.life(job).await? {
-            None => self.shard_holding_after_relay(job).await?.life(job).await,
-            flags => Ok(flags),
-        }
     }
 }
 

@@ -14,7 +14,6 @@ use super::{ClusterStore, HOME_SHARD, SHARDS_MAX, run_concurrently};
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::connection::slot::SHARD_TAGS;
-use crate::format::layout::SHARDED_LAYOUT;
 use crate::format::reply::ArrayReplyReader;
 
 /// Most distinct bucket settings in the map. Every program keeps all of them in memory.
@@ -278,7 +277,6 @@ impl RedisStore {
         let numbers = [
             map.version,
             map.facts.len() as u64,
-            SHARDED_LAYOUT,
             u64::from(on_missing == OnMissingShardMap::StoreVersion),
         ];
         let args = [&numbers.map(|number| number.to_string()), added].concat();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::job::Priority;
+use hourhand_core::job::{JobMarks, Priority};
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
@@ -349,6 +349,7 @@ fn read_claimed_jobs(
             attempt: lease.attempt,
             max_attempts: lease.max_attempts,
             crashes: lease.crashes,
+            marks: JobMarks::parse(lease.marks),
             due_ms: lease.due_ms,
             receipt: if is_in_gate { Bytes::new() } else { receipt },
         });

@@ -205,6 +205,11 @@ fn push_completion(
         decimal(policy_number),
         event_text(settlement, &settlement.outcome).into(),
         conflict_event,
+        settlement
+            .mark_changes(&settlement.outcome)
+            .to_string()
+            .into(),
+        settlement.mark_changes(&released).to_string().into(),
         settlement.outcome.result().unwrap_or_default().to_vec(),
         due,
     ]);

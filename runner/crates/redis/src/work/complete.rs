@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use hourhand_core::job::JobMarks;
 use hourhand_store::history::event_text;
 use hourhand_store::{Retention, SettleReply, Settlement, StoreError};
 use redis::Value;
@@ -329,7 +330,12 @@ impl<'a> FastPathCompletion<'a> {
             "c {attempt} {max_attempts} {crashes} {due_ms} {order:014} "
         ));
         args.push_number(bytes);
-        args.append_fmt(format_args!("{session} {token} 1\n{}:", result.len()));
+        let mut marks = JobMarks::default();
+        marks.apply(&settlement.mark_changes(&settlement.outcome));
+        args.append_fmt(format_args!(
+            "{session} {token} 1 {marks}\n{}:",
+            result.len()
+        ));
         args.append(result);
         args.push_fmt(format_args!(
             ",{event_bytes}:{letter}{attempt}\u{1f}{rest},"

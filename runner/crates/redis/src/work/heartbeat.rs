@@ -14,7 +14,6 @@ use serde_json::value::RawValue;
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
-use crate::format::layout;
 use crate::format::reply::ArrayReplyReader;
 
 #[async_trait]
@@ -31,8 +30,7 @@ impl RunnerSessionStore for RedisStore {
 
         let json = said(info, report, self.lease_duration)?;
         let runner_text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
-        let numbers = [known_beat, layout::max_supported(&self.keys), AWAY_MS]
-            .map(|number| number.to_string());
+        let numbers = [known_beat, AWAY_MS].map(|number| number.to_string());
         let mut args = vec![&*session.0, &*runner_text];
         args.extend(numbers.iter().map(String::as_str));
 

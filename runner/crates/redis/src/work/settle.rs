@@ -28,7 +28,7 @@ const COMPLETIONS_PER_COMMIT: usize = 32;
 const JOBS_PER_COMMIT: usize = 250;
 /// The estimated size of a follow-up job without its payload.
 const JOB_OVERHEAD_BYTES: usize = 200;
-const ARGUMENTS_PER_SETTLEMENT: usize = 9;
+const ARGUMENTS_PER_SETTLEMENT: usize = 10;
 /// Lua numbers are doubles, so limits stay below this number to be exact.
 const LUA_EXACT_MAX: u64 = 1 << 52;
 
@@ -96,26 +96,26 @@ fn settle_arguments(
             Outcome::Released { .. } => ("l", 0),
             Outcome::Cancelled | Outcome::NotStarted { .. } => ("x", 0),
         };
-        // A capital letter marks a run that doesn't count as a start.
-        let is_no_start = settlement.run.is_some() && !settlement.is_start();
-        let letter = if is_no_start {
-            letter.to_uppercase()
-        } else {
-            letter.to_owned()
+        let due_or_delay_ms = match settlement.fixed_due_ms() {
+            Some(due_ms) => format!("@{due_ms}"),
+            None => delay_ms.min(DELAY_MS_MAX).to_string(),
         };
-        let due_or_delay_ms = settlement
-            .fixed_due_ms()
-            .unwrap_or(delay_ms.min(DELAY_MS_MAX));
 
         items.push(lanes.number(&settlement.lane).to_string().into());
         items.push(record_id_text(lease.record).into());
         items.push(lease.session.0.as_bytes().to_vec());
         items.push(lease.token.to_string().into());
         items.push(letter.into());
-        items.push(due_or_delay_ms.to_string().into());
+        items.push(due_or_delay_ms.into());
         items.push(policy.to_string().into());
         items.push(event_text(settlement, &settlement.outcome).into());
         items.push(settlement.outcome.result().unwrap_or_default().to_vec());
+        items.push(
+            settlement
+                .mark_changes(&settlement.outcome)
+                .to_string()
+                .into(),
+        );
     }
 
     let mut args: Vec<Vec<u8>> = vec![token.into(), REPLY_TTL_SECONDS.into()];

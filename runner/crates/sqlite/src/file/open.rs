@@ -1,4 +1,4 @@
-//! Opens the database: the settings of a connection, and the numbered migrations.
+//! Opens the database: the settings of a connection, and its migration.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
@@ -15,23 +15,10 @@ use super::files::{
     DatabasePaths, companion_path, file_size, inherit_directory_permissions,
     trailing_whitespace_conflict,
 };
+use crate::migrations::{self, MIGRATIONS};
 
 /// Marks the file as ours, in its header: "Hour".
 const APPLICATION_ID: i32 = 0x486f_7572;
-/// The migrations from each version to the next. Version 0 is an empty file.
-pub(crate) const MIGRATIONS: [&str; 11] = [
-    include_str!("../migrations/schema_1.sql"),
-    include_str!("../migrations/schema_2.sql"),
-    include_str!("../migrations/schema_3.sql"),
-    include_str!("../migrations/schema_4.sql"),
-    include_str!("../migrations/schema_5.sql"),
-    include_str!("../migrations/schema_6.sql"),
-    include_str!("../migrations/schema_7.sql"),
-    include_str!("../migrations/schema_8.sql"),
-    include_str!("../migrations/schema_9.sql"),
-    include_str!("../migrations/schema_10.sql"),
-    include_str!("../migrations/schema_11.sql"),
-];
 /// Prepared statements that a connection keeps.
 const STATEMENT_CACHE_CAPACITY: usize = 160;
 /// The size of a connection's page cache, in pages.
@@ -121,11 +108,31 @@ fn try_open(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> 
     Ok(connection)
 }
 
+/// Whether opening this store would migrate it.
+///
+/// # Errors
+/// As for opening it.
+pub fn is_older(path: &Path) -> Result<bool, StoreError> {
+    Ok(open_if_older(path)?.is_some())
+}
+
 /// Copies a store that opening it would migrate, and leaves it as it is. Returns whether it is such a store.
 ///
 /// # Errors
 /// As for opening it, and when the copy can't be written.
 pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
+    let Some(connection) = open_if_older(path)? else {
+        return Ok(false);
+    };
+
+    connection
+        .execute("VACUUM INTO ?1", [copy.to_string_lossy()])
+        .map_err(|error| read_error(&error, path))?;
+    Ok(true)
+}
+
+/// Opens a store of an earlier version, and leaves it as it is.
+fn open_if_older(path: &Path) -> Result<Option<Connection>, StoreError> {
     let fail = |error: rusqlite::Error| read_error(&error, path);
     let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let has_wal = file_size(&companion_path(path, "-wal")) > 0;
@@ -137,14 +144,8 @@ pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
         .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, has_wal)
         .map_err(fail)?;
 
-    let is_older =
-        schema_version(&connection, path, APPLICATION_ID, MIGRATIONS.len())? < MIGRATIONS.len();
-    if is_older {
-        connection
-            .execute("VACUUM INTO ?1", [copy.to_string_lossy()])
-            .map_err(fail)?;
-    }
-    Ok(is_older)
+    let version = schema_version(&connection, path, APPLICATION_ID, MIGRATIONS.len())?;
+    Ok((version < MIGRATIONS.len()).then_some(connection))
 }
 
 /// Converts the error of a read while the store is opened. SQLite reports a short read only if the write-ahead log was
@@ -317,9 +318,16 @@ fn migrate(connection: &mut Connection, path: &Path) -> Result<(), StoreError> {
 
     // Another program may have migrated it meanwhile.
     let version = schema_version(&transaction, path, APPLICATION_ID, MIGRATIONS.len())?;
-    for migration in &MIGRATIONS[version..] {
-        transaction.execute_batch(migration).map_err(fail)?;
+    if (1..MIGRATIONS.len()).contains(&version)
+        && let Some(runner) = migrations::recent_runner(&transaction).map_err(fail)?
+    {
+        return Err(StoreError::not_ready(format!(
+            "{} is the store of an earlier version, and the runner {} still works on it: stop all runners first",
+            path.display(),
+            runner.escape_debug()
+        )));
     }
+    migrations::apply(&transaction, version).map_err(fail)?;
 
     transaction
         .pragma_update(None, "application_id", APPLICATION_ID)

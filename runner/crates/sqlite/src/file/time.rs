@@ -261,9 +261,7 @@ mod tests {
 
     fn migrated_database() -> Connection {
         let connection = Connection::open_in_memory().expect("a database");
-        for step in super::super::open::MIGRATIONS {
-            connection.execute_batch(step).expect("tables");
-        }
+        crate::migrations::apply(&connection, 0).expect("tables");
         connection
     }
 

@@ -174,6 +174,7 @@ fn add_history(job: &mut ExportedJob, past: JobHistoryRow) {
     job.due_ms = past.due_ms;
     job.place = past.place;
     job.result = past.result.unwrap_or_default().into();
+    job.marks = past.marks;
     job.events = past.event_count;
     job.history = past.history.into();
 

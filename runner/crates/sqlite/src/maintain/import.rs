@@ -300,7 +300,7 @@ fn import_history(
     }
     past.history = exported.history.to_vec();
     past.event_count = past.raw_events().count() as u32;
-    past.derive_marks_from_history();
+    past.marks = exported.marks.clone();
 
     if let Some(end) = exported.end {
         let letter = letter_of(end.state);

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, DueTime, JobState};
+use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, DueTime, JobState, Mark};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::change::{CANCELLING, message_of};
@@ -257,8 +257,13 @@ impl<'a> JobChanger<'a> {
 
         job.waiting_row().delete(self.tx)?;
         let mut past = job.past_or_new();
-        if past.must_defer_cancel() {
-            past.defer_cancel(self.tx, self.message);
+        // A runner cancels the job, unless it finds its receipt.
+        if past.marks.has(Mark::Unconfirmed) {
+            if !past.marks.has(Mark::Cancelling) {
+                past.append_event(self.tx, CANCELLING, self.message);
+            }
+            past.marks.set(Mark::Cancelling, true);
+            past.due_ms = past.due_ms.min(self.tx.now_ms);
             past.save(self.tx, job.record)?;
             self.inserter
                 .insert(self.tx, &job.waiting_row_with(&past, self.tx.anchor))?;
@@ -352,6 +357,7 @@ impl<'a> JobChanger<'a> {
         past.result = None;
         past.due_ms = tx.now_ms;
         past.place = tx.next_sequence_number()?;
+        past.marks.record_requeue(tx.now_us);
         past.append_event(tx, "requeued", self.message);
 
         delete_progress(tx, job.record)?;

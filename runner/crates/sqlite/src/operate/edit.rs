@@ -1,9 +1,9 @@
 //! Rewrites the record of a job, for an edit, a requeue or a step. The job's rows in lanes, lines and gates stay as they are.
 
 use hourhand_core::job::facts::{
-    META_COMPLETED, META_STEPPED, META_UNSURE, ReservedMetadata, has_life, value, visible_bytes,
+    META_COMPLETED, META_STEPPED, ReservedMetadata, value, visible_bytes,
 };
-use hourhand_core::job::{Job, JobState, META_BYTES_MAX};
+use hourhand_core::job::{Job, JobState, META_BYTES_MAX, Mark};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::edit::EDITED;
 use hourhand_store::{JobAmendment, StoreError};
@@ -74,21 +74,17 @@ pub(super) fn store_completion(
         .unwrap_or_default();
 
     let stored_us = ReservedMetadata::new(&meta).completed_us();
-    let last = past.last_completion();
+    let last_us = past.marks.get(Mark::CompletedAt);
     let is_completed = past.state == letter_of(JobState::Completed);
-    let history_lacks_completion = last.may_be_outdated || last.at_us <= stored_us.unwrap_or(0);
 
-    let (key, at_us) = if is_completed && history_lacks_completion {
-        // Edits have pushed the completion out of the history.
-        (META_COMPLETED, tx.now_us)
-    } else if last.may_be_outdated && past.requeued && !has_life(&meta) {
-        (META_UNSURE, tx.now_us)
-    } else if stored_us.is_none_or(|stored_us| last.at_us > stored_us) {
-        (META_COMPLETED, last.at_us)
+    let at_us = if is_completed && last_us <= stored_us.unwrap_or(0) {
+        tx.now_us
+    } else if stored_us.is_none_or(|stored_us| last_us > stored_us) {
+        last_us
     } else {
         return Ok(());
     };
-    save_timestamp_in_meta(tx, record, meta, key, at_us)
+    save_timestamp_in_meta(tx, record, meta, META_COMPLETED, at_us)
 }
 
 /// Stores the time of a run's first step.
@@ -99,7 +95,7 @@ pub(crate) fn mark_stepped(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     };
 
     // The step must count as later than the job's last completion, whatever the clock shows.
-    let last_completion_us = run.job.completed_us(&[], 0);
+    let last_completion_us = run.job.completed_us();
     let at_us = tx.now_us.max(last_completion_us.saturating_add(1));
     save_timestamp_in_meta(tx, record, run.job.meta, META_STEPPED, at_us)
 }

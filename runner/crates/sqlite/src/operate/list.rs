@@ -11,14 +11,14 @@ use hourhand_store::operate::listing::{
     ListingPhase, PAGE_BYTES, begin, cursor_behind, entries_of, exact_number, lane_wanted,
     skips_untried, wanted,
 };
-use hourhand_store::{FindJobs, JobListQuery, JobRanOrRequeuedFlags, JobRef, Page, StoreError};
+use hourhand_store::{FindJobs, JobListQuery, JobRef, Page, StoreError};
 
 use super::ids::find_record;
 use super::view::{selected_queues, view_job};
 use crate::SqliteStore;
 use crate::file::tx::{SQL_INTEGER_MAX, Tx};
 use crate::tables::lanes::read_lane;
-use crate::tables::rows::{JobHistoryRow, LANE_PARTS};
+use crate::tables::rows::LANE_PARTS;
 
 /// Most entries that are read from one source at a time.
 const CHUNK_MAX: usize = 256;
@@ -91,25 +91,6 @@ impl FindJobs for SqliteStore {
                 let sql = "SELECT substr(gate, instr(gate, '/') + 1) FROM keyed WHERE record = ?1 AND gate LIKE 'b%' \
                            AND NOT EXISTS (SELECT 1 FROM jobs_that_ran WHERE record = ?1)";
                 tx.row(sql, [record], |row| row.get(0))
-            })
-            .await
-    }
-
-    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
-        let job = job.clone();
-        self.database
-            .read(move |tx| {
-                let Some(record) = find_record(tx, &job)? else {
-                    return Ok(None);
-                };
-                let life = match JobHistoryRow::load(tx, record)? {
-                    Some(past) => JobRanOrRequeuedFlags {
-                        has_run: past.started,
-                        was_requeued: past.requeued,
-                    },
-                    None => JobRanOrRequeuedFlags::default(),
-                };
-                Ok(Some(life))
             })
             .await
     }

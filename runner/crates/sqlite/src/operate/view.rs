@@ -120,6 +120,7 @@ fn to_history(past: JobHistoryRow) -> JobHistory {
             .last_settled_lease
             .map(|(session, token)| LeaseSessionAndToken { session, token }),
         result: past.result.unwrap_or_default().into(),
+        marks: past.marks,
         events,
     }
 }

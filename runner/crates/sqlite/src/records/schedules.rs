@@ -1,6 +1,7 @@
 //! Stores schedules, and changes each one atomically with its jobs.
 
 use async_trait::async_trait;
+use hourhand_core::job::Mark;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::records::schedules::{SCHEDULES_MAX, check_changes, too_many_schedules};
 use hourhand_store::{
@@ -193,7 +194,7 @@ fn find_unstarted_job(tx: &Tx<'_>, lane: &Lane, id: &JobId) -> Result<Option<Job
         Some(lease) => lease.is_prefetched(tx),
         None => job.is_waiting(),
     };
-    if !awaits_start || job.has_started_before() {
+    if !awaits_start || job.has_mark(Mark::Started) {
         return Ok(None);
     }
 

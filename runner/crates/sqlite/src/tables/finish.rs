@@ -96,6 +96,7 @@ impl JobFinisher {
         state: JobState,
         policy: JobAndIdRetention,
     ) -> Result<(), StoreError> {
+        past.marks.record_end(state, tx.now_us);
         let letter = letter_of(state);
         let forget_ms = tx.now_ms + policy.id_retention.age_ms.min(FOREVER_MS);
         let tally = self

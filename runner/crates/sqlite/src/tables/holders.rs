@@ -1,6 +1,6 @@
 //! Whether a job still holds its id, and which earlier jobs of that id it waits for. lua/includes/holders.lua has the same rules.
 
-use hourhand_core::job::{IdReservation, Job, JobState, id_until};
+use hourhand_core::job::{IdReservation, Job, JobState, Mark, id_until};
 use hourhand_core::names::Name;
 use hourhand_store::{Lane, StoreError};
 
@@ -37,7 +37,7 @@ impl JobWithoutPayload {
 
     pub(crate) fn has_started(&self, tx: &Tx<'_>) -> bool {
         let awaits_start = matches!(self.row.state(tx), JobState::Scheduled | JobState::Ready);
-        !awaits_start || self.row.has_started_before()
+        !awaits_start || self.row.has_mark(Mark::Started)
     }
 
     /// Whether the job is past its expiry, so that no further attempt starts. For a running job,
@@ -51,7 +51,7 @@ impl JobWithoutPayload {
         let is_untouched = row
             .past
             .as_ref()
-            .is_none_or(|past| !past.started && !past.requeued);
+            .is_none_or(|past| past.marks.is_untouched());
 
         job.start_by_ms(row.due_ms(), is_untouched)
             .is_some_and(|ms| ms < start_ms)
@@ -75,9 +75,10 @@ impl JobWithoutPayload {
         }
     }
 
-    /// Any crash counts, because histories stored before 0.6 don't show whether the lost attempt may have committed.
+    /// A job that has crashed may have done its work without a receipt.
     fn may_have_written(&self) -> bool {
-        let is_in_doubt = |past: &JobHistoryRow| past.crashes > 0 || past.may_have_committed();
+        let is_in_doubt =
+            |past: &JobHistoryRow| past.crashes > 0 || past.marks.has(Mark::Unconfirmed);
         self.job.is_run() || self.row.past.as_ref().is_some_and(is_in_doubt)
     }
 

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use hourhand_core::job::{Job, JobState, Priority};
+use hourhand_core::job::{Job, JobState, Mark, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::history::finished_state;
 use hourhand_store::{Lane, StoreError};
@@ -363,20 +363,14 @@ impl JobRow {
         self.past.as_ref()?.end.as_ref()
     }
 
-    /// Whether the history records a start. An attempt that still runs is not in the history.
-    pub(crate) fn has_started_before(&self) -> bool {
-        self.past.as_ref().is_some_and(|past| past.started)
+    /// Whether the job has a mark. An attempt that still runs has not set any.
+    pub(crate) fn has_mark(&self, mark: Mark) -> bool {
+        self.past.as_ref().is_some_and(|past| past.marks.has(mark))
     }
 
-    /// See [`JobHistoryRow::has_deferred_cancel`].
-    pub(crate) fn has_deferred_cancel(&self) -> bool {
-        let past = self.past.as_ref();
-        past.is_some_and(JobHistoryRow::has_deferred_cancel)
-    }
-
-    /// Whether the job was cancelled during this lease, or by a deferred cancel before it.
+    /// Whether the job was cancelled: during this lease, or before it, while it might have had a receipt.
     pub(crate) fn is_cancel_requested(&self, lease: &LeaseRow) -> bool {
-        lease.is_cancel_requested() || self.has_deferred_cancel()
+        lease.is_cancel_requested() || self.has_mark(Mark::Cancelling)
     }
 
     /// The current due time.

@@ -21,8 +21,8 @@ use crate::tables::holders::JobWithoutPayload;
 use crate::tables::lane_heads::{WaitingJobInserter, first_start_ms, first_starts_by_part};
 use crate::tables::lanes::listed_lanes;
 use crate::tables::rows::{
-    JOB_COLUMNS, LANE_PARTS, PRIORITY_PARTS, PositionInLane, QuarantineReason, SUSPECTS_PART,
-    delete_waiting, quarantine_waiting, read_job,
+    JOB_COLUMNS, JobHistoryRow, LANE_PARTS, PRIORITY_PARTS, PositionInLane, QuarantineReason,
+    SUSPECTS_PART, delete_waiting, quarantine_waiting, read_job,
 };
 
 mod fairness;
@@ -469,6 +469,7 @@ fn lease_candidates(
             attempt: entry.attempt as u32 + 1,
             max_attempts: max_attempts.min(lane.attempts_cap.unwrap_or(u32::MAX)),
             crashes: entry.crashes as u32,
+            marks: JobHistoryRow::load_marks(tx, entry.record)?,
             due_ms: due_ms as u64,
             receipt: bytes::Bytes::new(),
             lane: lane.name.clone(),

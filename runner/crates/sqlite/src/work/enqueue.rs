@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
 use hourhand_core::job::facts::{META_FOLLOWS, set};
-use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, Job, JobState, NewJob, OnConflict};
+use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, Job, JobState, Mark, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
@@ -344,8 +344,7 @@ impl<'a> JobEnqueuer<'a> {
             } => false,
             JobIdOwner::Job { job: old, .. } if old.row.state(self.tx).is_finished() => true,
             JobIdOwner::Job { job: old, .. } => {
-                let has_run =
-                    old.has_started(self.tx) || old.row.past.as_ref().is_some_and(|past| past.ran);
+                let has_run = old.has_started(self.tx) || old.row.has_mark(Mark::Ran);
                 has_run && matches!(old.job.key(), Some(ConcurrencyKey::AfterBatch(_)))
             }
         };
@@ -482,7 +481,14 @@ fn waits_for_its_cancel(owner: &JobIdOwner) -> bool {
         JobIdOwner::Job {
             job: holder,
             by_lasting_name: false,
-        } => holder.row.is_waiting() && holder.row.has_deferred_cancel(),
+        } => {
+            holder.row.is_waiting()
+                && holder
+                    .row
+                    .past
+                    .as_ref()
+                    .is_some_and(|past| past.marks.is_ending())
+        }
         _ => false,
     }
 }

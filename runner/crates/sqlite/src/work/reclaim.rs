@@ -7,7 +7,6 @@ use hourhand_core::job::JobState;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::{LeaseOfLostRunner, LossCost, ReclaimDecision};
-use hourhand_store::work::unconfirmed::STILL_UNCONFIRMED;
 use hourhand_store::{
     BATCH_MAX, Lease, ListedLease, LostRunner, Page, ReclaimCounts, ReclaimJobs, Retention,
     SessionId, StoreError,
@@ -160,18 +159,19 @@ impl<'a> LeaseReclaimer<'a> {
 
         let runner = runner_name(tx, &lease.session)?;
         let lost = LeaseOfLostRunner {
-            cancel: job.is_cancel_requested(lease),
-            may_have_committed_before: past.may_have_committed(),
             cost,
             ..lease.to_lost_lease(&runner, has_receipts)
         };
         let ReclaimDecision {
             attempt,
+            returns_attempt,
             crashes,
             events,
+            marks,
             end,
-        } = lost.fate(tx.now_ms);
+        } = lost.fate(past.marks, tx.now_ms);
 
+        past.marks = marks;
         past.crashes = crashes;
         if let Some(attempt) = attempt {
             past.attempt = attempt;
@@ -204,9 +204,7 @@ impl<'a> LeaseReclaimer<'a> {
                 .finish(tx, job.to_finish(), &mut past, state, policy);
         }
 
-        if lost.cancel {
-            past.defer_cancel(tx, STILL_UNCONFIRMED);
-        }
+        past.attempt -= u32::from(returns_attempt);
         past.save(tx, job.record)?;
         self.counts.ready += 1;
         self.inserter

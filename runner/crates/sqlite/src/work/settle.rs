@@ -5,13 +5,12 @@
 use std::collections::HashMap;
 
 use async_trait::async_trait;
-use hourhand_core::job::{DELAY_MS_MAX, JobState};
+use hourhand_core::job::{DELAY_MS_MAX, JobMarks, JobState, Mark};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::check_settlements;
 use hourhand_store::history::event_text;
 use hourhand_store::operate::change::CANCELLED_AT_HAND_OVER;
 use hourhand_store::work::skipped_children;
-use hourhand_store::work::unconfirmed::STILL_UNCONFIRMED;
 use hourhand_store::{JobRef, SettleJobs, SettleReply, Settlement, StoreError};
 
 use super::commit::{EffectsCommitOutcome, commit_effects};
@@ -52,10 +51,8 @@ enum SettlementValidity {
     Stale,
 }
 
-/// The prefix of the stored session, repeated once for each consecutive conflict. No session id begins with it.
-const CONFLICT_MARK: char = '\u{1e}';
 /// The wait doubles for this many conflicts after the first: see [`conflict_wait_ms`].
-const CONFLICT_DOUBLINGS_MAX: usize = 10;
+const CONFLICT_DOUBLINGS_MAX: u64 = 10;
 /// Half of the wait after the second conflict in a row, in milliseconds.
 const CONFLICT_BASE_WAIT_MS: u64 = 10;
 /// A prime that spreads consecutive lease tokens over the range of the jitter.
@@ -141,28 +138,27 @@ fn check_validity(
     }
 
     let settled = tx.row(
-        "SELECT session, token FROM past WHERE record = ?1",
+        "SELECT session, token, marks FROM past WHERE record = ?1",
         [lease.record],
         |row| {
             Ok((
                 row.get::<_, Option<String>>(0)?,
                 row.get::<_, Option<u64>>(1)?,
+                JobMarks::parse(row.get_ref(2)?.as_str()?),
             ))
         },
     )?;
-    let Some((Some(session), Some(token))) = settled else {
+    let Some((Some(session), Some(token), marks)) = settled else {
         return Ok(SettlementValidity::Stale);
     };
-    if token != lease.token {
+    if token != lease.token || session != *lease.session.0 {
         return Ok(SettlementValidity::Stale);
     }
-    if session == *lease.session.0 {
+    if !marks.has(Mark::Conflicts) {
         return Ok(SettlementValidity::AlreadySettled(SettleReply::Done));
     }
 
-    let was_conflict = session.starts_with(CONFLICT_MARK)
-        && session.trim_start_matches(CONFLICT_MARK) == &*lease.session.0;
-    if was_conflict && settlement.commits().is_some() {
+    if settlement.commits().is_some() {
         return Ok(SettlementValidity::AlreadySettled(SettleReply::Conflict));
     }
     Ok(SettlementValidity::Stale)
@@ -247,6 +243,7 @@ impl SettlementWriter<'_> {
         job.waiting_row().delete(tx)?;
         let mut past = job.past_or_new();
         past.append_event(tx, "cancelled", CANCELLED_AT_HAND_OVER);
+        past.marks.set(Mark::CancelledAtHandOver, true);
 
         let policy = JobAndIdRetention {
             retention: parent.retention,
@@ -281,16 +278,18 @@ impl SettlementWriter<'_> {
             message: Some(reason),
         });
         let outcome = released.as_ref().unwrap_or(&settlement.outcome);
-        self.count_outcome(job.queue, outcome);
+        // The last attempt of a dying job is counted already.
+        if !(job.has_mark(Mark::Dying) && matches!(outcome, Outcome::Dead { .. })) {
+            self.count_outcome(job.queue, outcome);
+        }
 
         let mut past = job.past_or_from_lease(lease);
-        let earlier_conflicts = consecutive_conflicts(&past);
-        let conflict_marks = if is_conflict {
-            earlier_conflicts.min(CONFLICT_DOUBLINGS_MAX) + 1
-        } else {
-            0
-        };
-        record_settled_lease(&mut past, lease, conflict_marks);
+        record_settled_lease(&mut past, lease);
+        let earlier_conflicts = past.marks.get(Mark::Conflicts);
+        past.marks.apply(&settlement.mark_changes(outcome));
+        if is_conflict {
+            past.marks.set(Mark::Conflicts, earlier_conflicts + 1);
+        }
 
         // A job that is cancelled without a run has not made the attempt for which it was claimed.
         let attempts_made = match settlement.run {
@@ -302,7 +301,6 @@ impl SettlementWriter<'_> {
         }
 
         append_settlement_event(tx, &mut past, settlement, outcome, skipped_note);
-        past.started |= settlement.is_start();
 
         let is_cancelled = job.is_cancel_requested(lease);
         let is_released = matches!(settlement.outcome, Outcome::Released { .. });
@@ -316,18 +314,17 @@ impl SettlementWriter<'_> {
             }
             Outcome::Dead { .. } => JobState::Dead,
             Outcome::Cancelled | Outcome::NotStarted { .. } => JobState::Cancelled,
-            // The runner has not looked for the job's receipt yet.
-            _ if is_cancelled && is_released && past.must_defer_cancel() => {
-                past.defer_cancel(tx, STILL_UNCONFIRMED);
-                return self.return_to_lane(job, lease, past, outcome, None);
-            }
-            // Any other job that was cancelled while it ran does not come back.
-            _ if is_cancelled => {
+            // A job that was cancelled while it ran comes back only so that a runner looks for its receipt.
+            _ if is_cancelled && !past.marks.has(Mark::Unconfirmed) => {
                 past.attempt = attempts_made;
                 past.append_event(tx, "cancelled", "");
                 JobState::Cancelled
             }
             _ => {
+                if is_cancelled {
+                    past.marks.set(Mark::Cancelling, true);
+                }
+
                 // Only consecutive crashes count (rule 11). Any run that finished resets them, even one in conflict.
                 if !is_released {
                     past.crashes = 0;
@@ -387,6 +384,14 @@ impl SettlementWriter<'_> {
             (None, _) => anchor = lease.anchor,
         }
 
+        if past.marks.has(Mark::Dying) {
+            // The look for its receipt has the number of its last attempt.
+            past.attempt = lease.attempt.saturating_sub(1);
+        }
+        if past.marks.is_ending() {
+            past.due_ms = past.due_ms.min(tx.now_ms);
+        }
+
         past.save(tx, job.record)?;
         self.inserter
             .insert(tx, &job.waiting_row_with(&past, anchor))
@@ -410,9 +415,8 @@ impl SettlementWriter<'_> {
 }
 
 /// Copies a settled lease into the job's history row, so that a repeated settlement is recognised.
-fn record_settled_lease(past: &mut JobHistoryRow, lease: &LeaseRow, conflict_marks: usize) {
-    let marks: String = std::iter::repeat_n(CONFLICT_MARK, conflict_marks).collect();
-    past.last_settled_lease = Some((marks + &lease.session, lease.token));
+fn record_settled_lease(past: &mut JobHistoryRow, lease: &LeaseRow) {
+    past.last_settled_lease = Some((lease.session.clone(), lease.token));
 
     past.max_attempts = lease.max_attempts;
     past.attempt = lease.attempt;
@@ -420,17 +424,9 @@ fn record_settled_lease(past: &mut JobHistoryRow, lease: &LeaseRow, conflict_mar
     past.due_ms = lease.due_ms;
 }
 
-/// The number of conflicts in a row, by the marks before the last settled session.
-fn consecutive_conflicts(past: &JobHistoryRow) -> usize {
-    let Some((session, _)) = &past.last_settled_lease else {
-        return 0;
-    };
-    session.chars().take_while(|c| *c == CONFLICT_MARK).count()
-}
-
 /// The backoff after a repeated conflict, in milliseconds: 20 ms, doubling up to 10 s. Jitter adds up to 100 %, so that
 /// the jobs don't collide again. Keep in sync with lua/work/commit.lua.
-fn conflict_wait_ms(conflicts: usize, token: u64) -> u64 {
+fn conflict_wait_ms(conflicts: u64, token: u64) -> u64 {
     let wait_ms = CONFLICT_BASE_WAIT_MS << conflicts.min(CONFLICT_DOUBLINGS_MAX);
     let jitter_ms = (token % wait_ms) * JITTER_MULTIPLIER % wait_ms;
     wait_ms + jitter_ms

@@ -63,7 +63,7 @@ pub const CHECKS: [&str; 26] = [
 ];
 
 /// The checks of the server, or of the file and its disk.
-pub const SERVER_CHECKS: [&str; 22] = [
+pub const SERVER_CHECKS: [&str; 23] = [
     "access",         // an operation that the store denies to this user
     "aof-replay",     // the server would drop writes when it loads its append-only file
     "aof-rewrite",    // the append-only file is never rewritten, or all the time
@@ -76,6 +76,7 @@ pub const SERVER_CHECKS: [&str; 22] = [
     "file-mode",      // others may read or write the file
     "file-system",    // SQLite is not safe there
     "lateness",       // a test job started late
+    "layout",         // the store needs a migration
     "log-size",       // the write-ahead log of the embedded store is not being truncated
     "memory",         // hardly any memory is left
     "not-looked-at",  // a check was skipped because it would take too long

@@ -10,8 +10,7 @@ const ACTOR_PREFIX: &str = "by ";
 /// Maximum length of an actor's name, in bytes.
 const ACTOR_BYTES_MAX: usize = 256;
 
-/// The event of a job that a runner is to cancel: a running job, or one whose cancel is
-/// [deferred](crate::work::unconfirmed).
+/// The event of a job that a runner is to cancel: a running job, or one that may have a receipt.
 pub const CANCELLING: &str = "cancelling";
 /// The message of the cancel of a [hand-over](hourhand_core::job::Job::is_hand_over) whose parent
 /// has completed despite a cancel. Keep in sync with lua/work/commit.lua.
@@ -24,7 +23,7 @@ pub enum JobChange {
     /// job is [`JobChangeOutcome::Done`](crate::JobChangeOutcome::Done); other finished jobs are in conflict.
     ///
     /// The outcome is [`JobChangeOutcome::Asked`](crate::JobChangeOutcome::Asked) if a runner has the
-    /// job, or if the cancel is [deferred](crate::work::unconfirmed). The job may then still complete,
+    /// job, or if the job may have a receipt. The job may then still complete,
     /// but a follow-up job with its id is cancelled.
     Cancel(Retention),
     /// Changes the due time of a scheduled or ready job. [`DueTime::NOW`] postpones no job, so an

@@ -37,13 +37,3 @@ pub struct PurgeProgress {
     /// The store's sequence at the first step. Later jobs have larger numbers.
     pub mark: u64,
 }
-
-/// Whether a job has run or was requeued, apart from its current lease. A `replace` clears both.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct JobRanOrRequeuedFlags {
-    /// A run that [was a start](crate::Settlement::is_start) has ended, or it was reclaimed from a
-    /// lost runner.
-    pub has_run: bool,
-    /// An operator has requeued it. A store may forget that when the job completes.
-    pub was_requeued: bool,
-}

@@ -1,7 +1,7 @@
 //! A runner's claim, and the leased jobs that it returns.
 
 use bytes::Bytes;
-use hourhand_core::job::Job;
+use hourhand_core::job::{Job, JobMarks};
 
 use crate::{HeldSlots, Lane, SessionId};
 
@@ -237,6 +237,8 @@ pub struct ClaimedJob {
     pub max_attempts: u32,
     /// Crashes in a row before this attempt.
     pub crashes: u32,
+    /// Its marks before this attempt.
+    pub marks: JobMarks,
     /// When it is due, in milliseconds since 1970.
     pub due_ms: u64,
     /// Opaque store data, to be passed back with the outcome. It may be empty. It only makes

@@ -11,15 +11,19 @@
 //! concurrently: otherwise all jobs of a killed runner would recover one after the other.
 //!
 //! A runner that is killed while it stops has not crashed. Its jobs use an attempt only if they may have sent a request.
+//!
+//! A job that may have committed doesn't end here. It returns to its lane with a mark, and a runner looks for its receipt first.
 
 use std::collections::BTreeSet;
 
-use hourhand_core::job::notes::MAY_HAVE_COMMITTED_NOTE;
-use hourhand_core::job::{CRASHES_MAX, JobState};
+use hourhand_core::job::{CRASHES_MAX, JobMarks, JobState, Mark};
 
 use hourhand_core::names::Name;
 
 use crate::{Lane, Lease};
+
+/// After this many crashes, a job ends without a further look for its receipt, because the look itself may be the cause.
+const CRASHES_WITH_RECEIPT_MAX: u32 = 2 * CRASHES_MAX;
 
 /// A lease as the store lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +39,7 @@ pub struct ListedLease {
 /// What the last heartbeat of a lost runner shows of its jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LostRunner {
-    /// The kinds whose started jobs [may have committed](super::unconfirmed).
+    /// The kinds whose started jobs may have committed.
     pub kinds_with_receipts: BTreeSet<Name>,
     /// Whether it had begun to stop.
     pub was_stopping: bool,
@@ -115,14 +119,12 @@ pub struct LeaseOfLostRunner<'a> {
     pub place: u64,
     /// The runner's name.
     pub runner: &'a str,
-    /// Whether an operator has cancelled the job.
+    /// Whether an operator has cancelled the job during this lease.
     pub cancel: bool,
     /// Whether the job was claimed only to get its key.
     pub for_key: bool,
     /// Whether the job's kind has receipts.
     pub has_receipts: bool,
-    /// Whether an earlier attempt [may have committed](super::unconfirmed).
-    pub may_have_committed_before: bool,
     pub cost: LossCost,
 }
 
@@ -132,13 +134,16 @@ pub struct ReclaimDecision<'a> {
     /// The job's new attempt count. `None` if the job was prefetched and had not started: then the
     /// count is unchanged.
     pub attempt: Option<u32>,
+    /// Whether that attempt is given back after the events, so that the look for its receipt has the same number.
+    pub returns_attempt: bool,
     /// The job's new count of consecutive crashes. It is based on the lease, so it is correct even
     /// after a rollback of the store.
     pub crashes: u32,
     /// The events for its history: word, runner, reason and message of each.
     pub events: Vec<(&'static str, &'a str, &'static str, String)>,
-    /// Its end, cancelled or dead. `None` if it goes back to its lane. If it was cancelled, that
-    /// cancel is then [deferred](super::unconfirmed).
+    /// Its new marks.
+    pub marks: JobMarks,
+    /// Its end, cancelled or dead. `None` if it goes back to its lane.
     pub end: Option<JobState>,
 }
 
@@ -146,57 +151,66 @@ impl<'a> LeaseOfLostRunner<'a> {
     /// Decides what happens to the job. lua/work/reclaim.lua duplicates this rule, because it has
     /// to run inside Redis. Don't change the messages: they are stored, and `dead retry --error`
     /// finds jobs by them.
-    pub fn fate(&self, now_ms: u64) -> ReclaimDecision<'a> {
+    pub fn fate(&self, mut marks: JobMarks, now_ms: u64) -> ReclaimDecision<'a> {
         let has_started = self.due_ms <= now_ms && !self.for_key;
-        let crashes = match self.cost {
-            _ if !has_started => self.crashes,
-            LossCost::AttemptAndCrash => self.crashes + 1,
-            // A first crash also marks that the job may have a receipt.
-            LossCost::Attempt | LossCost::Nothing => self.crashes.max(u32::from(self.has_receipts)),
-        };
-        let is_free = self.cost == LossCost::Nothing;
-        let is_poison_pill = crashes >= CRASHES_MAX;
-        let was_last_attempt = !is_free && self.attempt >= self.max_attempts;
-
-        let may_have_committed =
-            self.may_have_committed_before || (has_started && self.has_receipts);
-        let defers_cancel = self.cancel && crashes > 0 && may_have_committed && !is_poison_pill;
-
+        let has_crashed = has_started && self.cost == LossCost::AttemptAndCrash;
+        let crashes = self.crashes + u32::from(has_crashed);
         let cause = match self.cost {
             LossCost::AttemptAndCrash => "its runner went away",
             LossCost::Attempt | LossCost::Nothing => {
                 "its runner was killed during its grace period"
             }
         };
+
         let mut events = Vec::new();
+        marks.set(Mark::Conflicts, false);
         if has_started {
-            let mut message = cause.to_owned();
-            if self.has_receipts {
-                message += MAY_HAVE_COMMITTED_NOTE;
+            events.push(("reclaimed", self.runner, "lost", cause.to_owned()));
+            for mark in [Mark::Ran, Mark::Started, Mark::Tried, Mark::Lost] {
+                marks.set(mark, true);
             }
-            events.push(("reclaimed", self.runner, "lost", message));
+            if self.has_receipts {
+                marks.set(Mark::Unconfirmed, true);
+            }
         }
 
+        let uses_attempt = has_started && self.cost != LossCost::Nothing;
+        let is_spent = crashes >= CRASHES_MAX || self.attempt >= self.max_attempts;
+        let is_cancelled = self.cancel || marks.has(Mark::Cancelling);
+        let dies = !is_cancelled && uses_attempt && is_spent;
+        let may_have_receipt = marks.has(Mark::Unconfirmed) && crashes < CRASHES_WITH_RECEIPT_MAX;
+
         let mut end = None;
-        if self.cancel && !defers_cancel {
+        if is_cancelled && may_have_receipt {
+            marks.set(Mark::Cancelling, true);
+        } else if dies && may_have_receipt {
+            marks.set(Mark::Dying, true);
+        } else if is_cancelled {
             events.push(("cancelled", "", "", String::new()));
             end = Some(JobState::Cancelled);
-        } else if !defers_cancel && has_started && (is_poison_pill || was_last_attempt) {
-            let message = if is_poison_pill {
-                format!("{crashes} runners went away while they had it")
-            } else {
-                format!("{cause} in its last attempt")
-            };
-            events.push(("dead", "", "lost", message));
+        } else if dies {
+            events.push(("dead", "", "lost", lost_letter_message(cause, crashes)));
             end = Some(JobState::Dead);
         }
 
+        let attempt = self.attempt.saturating_sub(u32::from(!uses_attempt));
         ReclaimDecision {
-            attempt: has_started.then_some(self.attempt.saturating_sub(u32::from(is_free))),
+            returns_attempt: dies && may_have_receipt,
+            attempt: has_started.then_some(attempt),
             crashes,
             events,
+            marks,
             end,
         }
+    }
+}
+
+/// The error of a dead letter whose last attempt was lost for this cause.
+pub fn lost_letter_message(cause: &str, crashes: u32) -> String {
+    if crashes >= CRASHES_MAX {
+        format!("{crashes} runners went away while they had it")
+    } else {
+        format!("{cause} in its last attempt")
     }
 }
 
@@ -216,7 +230,6 @@ mod tests {
             cancel,
             for_key: false,
             has_receipts: false,
-            may_have_committed_before: false,
             cost: LossCost::AttemptAndCrash,
         };
         let decide = |lease: LeaseOfLostRunner<'_>, now_ms| {
@@ -225,7 +238,8 @@ mod tests {
                 crashes,
                 events,
                 end,
-            } = lease.fate(now_ms);
+                ..
+            } = lease.fate(JobMarks::default(), now_ms);
             (
                 attempt,
                 crashes,
@@ -264,5 +278,21 @@ mod tests {
             decide(lease(5, 2, true), 100),
             (Some(5), 3, cancelled, Some(JobState::Cancelled))
         );
+
+        for (attempt, crashes, cancel, mark, end) in [
+            (5, 0, false, Mark::Dying, None),
+            (3, 2, false, Mark::Dying, None),
+            (5, 2, true, Mark::Cancelling, None),
+            (3, 5, false, Mark::Lost, Some(JobState::Dead)),
+            (3, 5, true, Mark::Lost, Some(JobState::Cancelled)),
+        ] {
+            let with_receipts = LeaseOfLostRunner {
+                has_receipts: true,
+                ..lease(attempt, crashes, cancel)
+            };
+            let decision = with_receipts.fate(JobMarks::default(), 100);
+            assert_eq!(decision.end, end);
+            assert!(decision.marks.has(mark), "{decision:?}");
+        }
     }
 }

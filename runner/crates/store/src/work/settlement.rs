@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::HandlerEffects;
-use hourhand_core::job::DELAY_MS_MAX;
-use hourhand_core::job::notes::{CompletionNote, MAY_HAVE_RUN_NOTE};
+use hourhand_core::job::notes::CompletionNote;
+use hourhand_core::job::{DELAY_MS_MAX, Mark, MarkChanges};
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::Step;
 
@@ -23,6 +23,8 @@ pub struct Settlement {
     pub run: Option<AttemptDetails>,
     /// The CPU usage of the run; `None` if no handler started.
     pub cpu: Option<CpuUsage>,
+    /// What the runner has learnt about the job. [`Self::mark_changes`] adds what follows from the outcome.
+    pub marks: MarkChanges,
     /// How long its record is kept if this ends the job.
     pub retention: Retention,
     /// How long its id is remembered if this ends the job.
@@ -67,19 +69,51 @@ impl Settlement {
         state.is_some_and(|state| state.keeps_lease_on_conflict)
     }
 
-    /// Whether the job counts as started from now on: see [`AttemptDetails::note`].
+    /// Whether the job counts as started from now on: see [`AttemptDetails::is_no_start`].
     pub fn is_start(&self) -> bool {
         let is_postponed = matches!(
             self.outcome,
             Outcome::Snoozed { .. } | Outcome::Released { .. }
         );
-        let Some(run) = &self.run else {
-            return self.is_step();
-        };
-        let note = run.note.as_deref();
-        let may_have_run = note.is_none_or(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
+        match &self.run {
+            Some(run) => !(is_postponed && run.is_no_start),
+            None => self.is_step(),
+        }
+    }
 
-        !is_postponed || may_have_run
+    /// How the job's marks change if the store writes this `outcome`. After a conflict, that is a release.
+    pub fn mark_changes(&self, outcome: &Outcome) -> MarkChanges {
+        let mut changes = self.marks.clone();
+        changes.set(Mark::Conflicts, false);
+        if self.is_start() {
+            changes.set(Mark::Started, true);
+        }
+        if self.is_start() || self.run.is_some() {
+            changes.set(Mark::Ran, true);
+        }
+
+        let has_failed = matches!(outcome, Outcome::Retry { .. } | Outcome::Dead { .. });
+        let is_mismatch = self.marks.get(Mark::Mismatches).is_some();
+        if outcome.commits_effects() {
+            for mark in Mark::UNTIL_STEP.into_iter().chain(Mark::OF_WEBHOOK) {
+                changes.set(mark, false);
+            }
+        } else if (self.run.is_some() || has_failed) && !is_mismatch {
+            changes.set(Mark::Tried, true);
+        }
+
+        if let Outcome::Snoozed { .. } = outcome {
+            changes.set(Mark::Snoozed, true);
+        }
+        if outcome.is_completion() {
+            changes.set(Mark::Lost, false);
+            changes.set(Mark::CancelledAtHandOver, false);
+            changes.set(
+                Mark::CompletedAt,
+                self.run.as_ref().map_or(0, AttemptDetails::ended_us),
+            );
+        }
+        changes
     }
 
     /// The next due time after a step that waits, or after a snooze that doesn't count as a start,
@@ -112,10 +146,11 @@ pub struct AttemptDetails {
     pub runner: String,
     /// First 12 hex digits of the sha256 of the module. Empty for the completion of an event.
     pub handler: String,
-    /// With a snooze or a release, a note names what the job waits for, and means that the run was
-    /// no start, unless it begins with [`MAY_HAVE_RUN_NOTE`]. The job still holds its ordering key.
-    /// The note of a step is its name.
+    /// What the job waits for after a snooze or a release, or the name of a step.
     pub note: Option<String>,
+    /// Whether a run that ends in a snooze or a release doesn't count as a start: its handler has not run, or has found its
+    /// database or application down. The job still holds its ordering key.
+    pub is_no_start: bool,
     /// What the history notes, if the outcome is a completion.
     pub completion: CompletionNote,
     /// If the outcome completes a workflow: the summary of its steps, as JSON.
@@ -130,9 +165,13 @@ impl AttemptDetails {
             .map_or(0, |summary| summary.len())
     }
 
+    fn ended_us(&self) -> u64 {
+        self.started_us.saturating_add(self.duration_us)
+    }
+
     /// When it ended, in milliseconds since 1970.
     pub fn ended_ms(&self) -> u64 {
-        self.started_us.saturating_add(self.duration_us) / 1_000
+        self.ended_us() / 1_000
     }
 }
 

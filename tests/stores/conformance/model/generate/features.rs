@@ -92,8 +92,7 @@ pub(super) fn next_op(
         )),
         57..=62 => StoreOp::ChangeSchedules(random_schedule_changes(random, model, now_ms)),
         63..=65 => random_edit(random, model, actors),
-        66 => StoreOp::Release(random_job_ref(random, model, actors)),
-        67 => StoreOp::RunFlags(random_job_ref(random, model, actors)),
+        66..=67 => StoreOp::Release(random_job_ref(random, model, actors)),
         68..=70 => StoreOp::DeleteBatch(random.pick(&BATCHES).to_owned()),
         71..=72 => {
             let finished = pick_job(random, model, |job| {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{AGE_MS_MAX, NewJob, OnConflict, Priority};
+use hourhand_core::job::{AGE_MS_MAX, MarkChanges, NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{AttemptDetails, IdRetention, Lane, ListedLease, Settlement};
@@ -279,6 +279,7 @@ pub(super) fn random_settlement(
         && random.once_in(2)
     {
         run.note = Some("the database is down".to_owned());
+        run.is_no_start = true;
     }
 
     let effects = super::effects::random_effects(random, model, actors, now_ms);
@@ -300,6 +301,7 @@ pub(super) fn random_settlement(
         .unwrap_or_default();
 
     Settlement {
+        marks: MarkChanges::default(),
         lease: listed.lease,
         lane: listed.lane,
         outcome,
@@ -334,6 +336,7 @@ fn random_attempt(
 
     let started_us = (due_ms.max(listed.claimed_ms) * 1_000).min(now_ms * 1_000);
     Some(AttemptDetails {
+        is_no_start: false,
         started_us,
         duration_us: now_ms * 1_000 - started_us,
         lateness_us: random.below(100_000) as u64,

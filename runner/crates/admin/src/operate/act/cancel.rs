@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::{JobState, JobView, Mark};
 use hourhand_core::names::JobId;
-use hourhand_core::outcome::HistoryEvent;
 use hourhand_store::checks::lasting_name;
-use hourhand_store::operate::change::CANCELLED_AT_HAND_OVER;
 use hourhand_store::{JobRef, OperatorStore, StoreError};
 
 use super::{JobChangeOut, POLL_INTERVAL};
@@ -117,7 +115,7 @@ async fn has_cancelled_hand_over(
     job: &JobRef,
 ) -> Result<bool, StoreError> {
     let holder = read_holder(store, job).await?;
-    Ok(holder.is_some_and(|view| view.history.iter().any(is_cancel_at_hand_over)))
+    Ok(holder.is_some_and(|view| view.marks.has(Mark::CancelledAtHandOver)))
 }
 
 /// Like [`has_started`], but also for the earlier jobs of the id that the cancel has reached.
@@ -144,14 +142,6 @@ async fn has_any_job_started(
 
 /// Whether an attempt has started since the job's enqueue, or since its last completion.
 fn has_started(view: &JobView) -> bool {
-    let latest_first = view.history.iter().rev();
-    let mut since_completion = latest_first.take_while(|event| event.event != "completed");
-    let shows_attempt =
-        |event: &HistoryEvent| event.shows_attempt() || is_cancel_at_hand_over(event);
-
-    view.state == JobState::Running || since_completion.any(shows_attempt)
-}
-
-fn is_cancel_at_hand_over(event: &HistoryEvent) -> bool {
-    event.message.as_deref() == Some(CANCELLED_AT_HAND_OVER)
+    let has_attempt = view.marks.has(Mark::Tried) || view.job.has_stepped();
+    view.state == JobState::Running || has_attempt || view.marks.has(Mark::CancelledAtHandOver)
 }

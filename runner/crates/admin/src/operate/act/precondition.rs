@@ -1,7 +1,6 @@
 //! Refuses a change after which a job could only expire, be cancelled, or start without its batch.
 
-use hourhand_core::job::{DueTime, JobState};
-use hourhand_store::work::unconfirmed::has_deferred_cancel;
+use hourhand_core::job::{DueTime, JobState, Mark};
 use hourhand_store::{JobChange, JobRef, OperatorStore, QueueSelection};
 use hourhand_util::units::rfc3339;
 
@@ -23,7 +22,7 @@ pub(super) async fn ensure_can_start(
     };
 
     let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
-    if is_waiting && has_deferred_cancel(&view) {
+    if is_waiting && view.marks.has(Mark::Cancelling) {
         return Err(ActionError::conflict(format!(
             "{id} was cancelled, and waits for a runner to check its receipt: change it once it has ended"
         )));

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::{JobState, JobView, Mark};
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{
     BATCH_MAX, JobChange, JobChangeOutcome, JobRef, OperatorStore, QueueSelection, StoreError,
@@ -46,9 +46,8 @@ impl From<&JobView> for ListedJobWithSortKey {
         let dependencies = JobBlockingProperties::from_view(view);
         let is_cancelled_with_key =
             dependencies.ordering_key.is_some() && view.state == JobState::Cancelled;
-        let last_requeue = view.history.iter().rfind(|event| event.event == "requeued");
         let held_key_since_us = view.started_us.filter(|&started_us| {
-            is_cancelled_with_key && last_requeue.is_none_or(|requeue| requeue.at_us <= started_us)
+            is_cancelled_with_key && view.marks.get(Mark::RequeuedAt) <= started_us
         });
 
         let (at_us, due_ms) = match (held_key_since_us, finished_us(view)) {

@@ -118,7 +118,14 @@ impl BulkSelection {
 
 /// Whether all events of a job after this time belong to its attempts.
 fn has_only_run_since(view: &JobView, since_ms: u64) -> bool {
-    const ATTEMPT_EVENTS: [&str; 5] = ["started", "retry", "snoozed", "released", "reclaimed"];
+    const ATTEMPT_EVENTS: [&str; 6] = [
+        "started",
+        "retry",
+        "snoozed",
+        "step",
+        "released",
+        "reclaimed",
+    ];
 
     let mut later = view
         .history

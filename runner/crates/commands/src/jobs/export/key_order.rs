@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Mark};
 use hourhand_core::names::Name;
 
 /// An ordering key with its queue.
@@ -49,16 +49,13 @@ impl ExportedKeyOrder {
 
 /// A job holds its key from its first start. With `on_dead = "hold"`, it even keeps the key through a requeue.
 fn may_hold_key(view: &JobView) -> bool {
-    let has_run = view.history.iter().any(|event| event.shows_attempt());
-    has_run || view.state == JobState::Running
+    view.marks.has(Mark::Ran) || view.state == JobState::Running
 }
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::job::BlockedByKey;
     use hourhand_core::job::facts::{META_EVENT, META_TO};
-    use hourhand_core::job::notes::CompletionNote;
-    use hourhand_core::outcome::HistoryEvent;
+    use hourhand_core::job::{BlockedByKey, JobMarks};
     use hourhand_fleet::samples::dead_job;
 
     use super::*;
@@ -68,7 +65,7 @@ mod tests {
         let mut view = dead_job();
         view.state = JobState::Ready;
         view.due_ms = 1_000;
-        view.history.clear();
+        view.marks = JobMarks::default();
         view.job.meta.clear();
         ConcurrencyKey::Ordering("k").put(&mut view.job.meta);
 
@@ -76,7 +73,7 @@ mod tests {
             "new" => {}
             "blocked" => view.blocked = Some(BlockedByKey::default()),
             "running" => view.state = JobState::Running,
-            "retry" => view.history.push(start()),
+            "retry" => view.marks.set(Mark::Ran, true),
             "other_key" => ConcurrencyKey::Ordering("other").put(&mut view.job.meta),
             "limit_key" => ConcurrencyKey::Limit("k").put(&mut view.job.meta),
             "other_queue" => view.job.queue = Name::new("other").unwrap(),
@@ -89,20 +86,6 @@ mod tests {
             _ => panic!("unknown word {word}"),
         }
         view
-    }
-
-    fn start() -> HistoryEvent {
-        HistoryEvent {
-            at_us: 0,
-            event: "started".to_owned(),
-            attempt: 1,
-            runner: None,
-            handler: None,
-            reason: None,
-            message: None,
-            cpu: None,
-            completion: CompletionNote::default(),
-        }
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Writes and interprets the hidden metadata of a job. Version 0.3 writes none, so the readers fall
-//! back to the job's source or history.
+//! back to the job's source.
 
 use super::{META_AWAITED, META_MADE_ID, META_REQUEST, ReservedMetadata, is_hidden, set};
-use crate::job::{Job, JobState, JobView, NewJob, SOURCE_BYTES_MAX};
+use crate::job::{Job, JobState, JobView, Mark, NewJob, SOURCE_BYTES_MAX};
 use crate::names::{JobId, Name};
-use crate::outcome::{HistoryEvent, capped};
+use crate::outcome::capped;
 
 /// The marks in `source` of `enqueue --wait` and of the doctor's smoke job.
 const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
@@ -12,18 +12,8 @@ const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
 const REQUEST_MARK: &str = " key:";
 
 /// Explains [`JobView::may_have_worked`].
-pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which may have done its work. If it has written with the \
-    grant \"write\", a retry completes it from its receipt; a retry with an edited payload writes again";
-
-/// Whether the metadata records a requeue, with a known or an uncertain time of the last
-/// completion.
-pub fn has_life(meta: &[(String, String)]) -> bool {
-    let facts = ReservedMetadata::new(meta);
-    facts
-        .completed_us()
-        .or(facts.maybe_completed_us())
-        .is_some()
-}
+pub const MAY_HAVE_WORKED: &str =
+    "its runner was lost during an attempt, which may have done its work";
 
 /// Marks `source` as that of a job for which a command waits. The job's record is kept briefly
 /// after its end, regardless of retention.
@@ -107,28 +97,15 @@ impl Job {
         after_mark.split(' ').next()
     }
 
-    /// When the job last completed before its claim at `claimed_ms`, in microseconds since 1970; 0
-    /// if it never has.
-    ///
-    /// `history` counts only after a requeue by version 0.3. A completion after the claim is that
-    /// of an attempt that has overtaken this one.
-    pub fn completed_us(&self, history: &[HistoryEvent], claimed_ms: u64) -> u64 {
-        let stored_us = self.facts().completed_us();
-        let completions = history
-            .iter()
-            .filter(|event| event.event == JobState::Completed.as_str());
-        let earlier = completions
-            .map(|event| event.at_us)
-            .filter(|at_us| at_us / 1_000 < claimed_ms);
-        earlier.chain(stored_us).max().unwrap_or(0)
+    /// When the job last completed before an operator requeued it, in microseconds since 1970; 0 if it never has.
+    pub fn completed_us(&self) -> u64 {
+        self.facts().completed_us().unwrap_or(0)
     }
 
-    /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that the history
-    /// may have dropped.
-    pub fn life_us(&self, history: &[HistoryEvent], claimed_ms: u64) -> u64 {
+    /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that may have happened.
+    pub fn life_us(&self) -> u64 {
         let maybe_completed_us = self.facts().maybe_completed_us();
-        self.completed_us(history, claimed_ms)
-            .max(maybe_completed_us.unwrap_or(0))
+        self.completed_us().max(maybe_completed_us.unwrap_or(0))
     }
 }
 
@@ -147,14 +124,7 @@ impl JobView {
 
     /// Whether it is dead or cancelled after an attempt whose end is unknown.
     pub fn may_have_worked(&self) -> bool {
-        let mut since_completion = self
-            .history
-            .iter()
-            .rev()
-            .take_while(|event| event.event != JobState::Completed.as_str());
-
-        matches!(self.state, JobState::Dead | JobState::Cancelled)
-            && since_completion.any(|event| event.event == "reclaimed")
+        matches!(self.state, JobState::Dead | JobState::Cancelled) && self.marks.has(Mark::Lost)
     }
 }
 
@@ -162,8 +132,6 @@ impl JobView {
 mod tests {
     use super::*;
     use crate::job::META_BYTES_MAX;
-    use crate::job::facts::META_COMPLETED;
-    use crate::job::notes::CompletionNote;
 
     fn new_job() -> NewJob {
         NewJob::new(Name::new("k").unwrap())
@@ -242,35 +210,6 @@ mod tests {
         assert_eq!(
             awaited_and_request(&to_stored_job(job)),
             (true, Some("1f.2e"))
-        );
-    }
-
-    #[test]
-    fn a_completion_in_the_history_counts_if_it_is_later_than_the_stored_one_and_before_the_claim()
-    {
-        let job = to_stored_job(NewJob {
-            meta: vec![(META_COMPLETED.to_owned(), "5000".to_owned())],
-            ..new_job()
-        });
-        let history = [2_000, 7_000, 9_000].map(|at_us| HistoryEvent {
-            at_us,
-            event: "completed".to_owned(),
-            attempt: 1,
-            runner: None,
-            handler: None,
-            reason: None,
-            message: None,
-            cpu: None,
-            completion: CompletionNote::default(),
-        });
-
-        assert_eq!(
-            [6, 9].map(|claimed_ms| job.completed_us(&history, claimed_ms)),
-            [5_000, 7_000]
-        );
-        assert_eq!(
-            [2, 6].map(|claimed_ms| to_stored_job(new_job()).completed_us(&history, claimed_ms)),
-            [0, 2_000]
         );
     }
 }

@@ -63,9 +63,8 @@ pub const META_REQUEST: &str = "hourhand.request";
 /// The job's last completion before its last requeue, in microseconds since 1970; 0 if it had none.
 /// The stores write it at each requeue.
 pub const META_COMPLETED: &str = "hourhand.completed_us";
-/// The time of the first requeue that found neither this key nor [`META_COMPLETED`], and a history
-/// that may have dropped a completion. That requeue writes this key instead of [`META_COMPLETED`].
-/// The job may never have completed, so receipts must not rely on this time.
+/// A time by which a requeued job may have completed, although its history no longer shows that. Only the migration of a
+/// store writes it. The job may never have completed, so receipts must not rely on this time.
 pub const META_UNSURE: &str = "hourhand.unsure_us";
 /// The records of the earlier jobs of its id that had not ended when the job took that id,
 /// separated by spaces. Claims postpone the job until they have. The stores write it.

@@ -11,8 +11,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::work::outbox_rows::{OutboxRowBatch, OutboxRowReply};
 use hourhand_store::{
-    ApplyOutboxRows, FindJobs, HandlerStateStore, JobListQuery, JobRanOrRequeuedFlags, JobRef,
-    Page, Store, StoreError,
+    ApplyOutboxRows, FindJobs, HandlerStateStore, JobListQuery, JobRef, Page, Store, StoreError,
 };
 use tokio::sync::Mutex;
 
@@ -101,10 +100,6 @@ impl FindJobs for CrashingStore<'_> {
 
     async fn list(&self, query: &JobListQuery) -> Result<Page<JobView>, StoreError> {
         self.call_or_crash(self.store.list(query)).await
-    }
-
-    async fn life(&self, job: &JobRef) -> Result<Option<JobRanOrRequeuedFlags>, StoreError> {
-        self.call_or_crash(self.store.life(job)).await
     }
 
     async fn awaited_batch(&self, job: &JobRef) -> Result<Option<String>, StoreError> {

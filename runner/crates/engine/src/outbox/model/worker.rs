@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{Job, facts};
+use hourhand_core::job::{Job, MarkChanges, facts};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_harness::random::SeededRng;
 use hourhand_sql::receipts::ReceiptKey;
@@ -168,6 +168,7 @@ fn retry() -> Outcome {
 
 async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
     let run = AttemptDetails {
+        is_no_start: false,
         started_us: job.due_ms * 1_000,
         duration_us: 1,
         lateness_us: 0,
@@ -178,6 +179,7 @@ async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
         steps_summary: None,
     };
     let settlement = Settlement {
+        marks: MarkChanges::default(),
         lease: job.lease.clone(),
         lane: job.lane.clone(),
         outcome,

@@ -1,6 +1,6 @@
 //! Whether a job in the store is newer than a row. However late the row is sent, it doesn't undo what came after it.
 
-use hourhand_core::job::{DueTime, JobView, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, JobView, Mark, NewJob, OnConflict};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_core::outcome::HistoryEvent;
 use hourhand_store::operate::change::actor_of;
@@ -78,14 +78,15 @@ fn would_change_unstarted(
 ///
 /// A cancel means an id, so for a cancel a hand-over is as old as the job that it continues.
 pub(super) fn overrides_change(view: &JobView, request: &ParsedOutboxRow) -> bool {
-    let overrules = |event: &&HistoryEvent| match (&*event.event, &request.action) {
-        ("requeued", _) => true,
-        ("rescheduled", RequestedOutboxAction::Reschedule(..)) => {
-            actor_of(event).is_some_and(|actor| !is_outbox_actor(actor))
-        }
-        _ => false,
+    let is_later = |at_us: u64| at_us > 0 && is_after_insert(at_us / 1_000, request);
+    let is_rescheduled_later = |event: &HistoryEvent| {
+        event.event == "rescheduled"
+            && actor_of(event).is_some_and(|actor| !is_outbox_actor(actor))
+            && is_later(event.at_us)
     };
-    let mut overruling = view.history.iter().filter(overrules);
+    let is_reschedule = matches!(request.action, RequestedOutboxAction::Reschedule(..));
+    let is_overruled = is_later(view.marks.get(Mark::RequeuedAt))
+        || is_reschedule && view.history.iter().any(is_rescheduled_later);
 
     let is_cancel = matches!(request.action, RequestedOutboxAction::Cancel(_));
     let is_enqueued_later = match view.job.facts().outbox_row() {
@@ -93,7 +94,7 @@ pub(super) fn overrides_change(view: &JobView, request: &ParsedOutboxRow) -> boo
         None if view.job.is_hand_over() && is_cancel => false,
         None => is_after_insert(view.job.enqueued_ms, request),
     };
-    is_enqueued_later || overruling.any(|event| is_after_insert(event.at_us / 1_000, request))
+    is_enqueued_later || is_overruled
 }
 
 /// Whether the holder of the id is a hand-over that may continue the job of a row after this resent one. A runner restores such

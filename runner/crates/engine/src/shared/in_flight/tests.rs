@@ -1,6 +1,6 @@
 use bytes::Bytes;
 use hourhand_core::clock::{StoreClockEstimator, monotonic};
-use hourhand_core::job::{Job, Priority};
+use hourhand_core::job::{Job, JobMarks, MarkChanges, Priority};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
@@ -42,6 +42,7 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
     };
     let lane = Lane::from(&job);
     let claimed = ClaimedJob {
+        marks: JobMarks::default(),
         job,
         lane,
         lease,
@@ -72,6 +73,7 @@ fn counts(jobs: &InFlightJobs) -> (usize, usize, usize) {
 fn settlement(job: &ActiveJob) -> Settlement {
     let kind = job.job.kind.clone();
     Settlement {
+        marks: MarkChanges::default(),
         lease: job.lease.clone(),
         lane: Lane {
             queue: kind.clone(),

@@ -1,5 +1,5 @@
 use super::fairness::LaneSelection;
-use hourhand_core::job::{Job, NewJob};
+use hourhand_core::job::{Job, JobMarks, NewJob};
 use hourhand_core::names::JobId;
 use hourhand_store::{Lease, SessionId};
 
@@ -326,6 +326,7 @@ fn job_of(lane: &Lane) -> ClaimedJob {
 
     let receipt = bytes::Bytes::new();
     ClaimedJob {
+        marks: JobMarks::default(),
         job,
         lane: lane.clone(),
         lease,

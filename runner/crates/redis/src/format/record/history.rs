@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use hourhand_core::effects::StoredProgress;
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::{JobMarks, JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_store::history::{
     JobHistory, JobProgressWithLease, LeaseDetails, LeaseSessionAndToken, StoredJob,
@@ -11,6 +11,9 @@ use hourhand_store::history::{
 };
 
 use super::{parse_record, with_lasting_name};
+
+/// Stands in place of the marks in the lease of a job that is claimed only to get its key.
+const FOR_KEY: &str = "for_key";
 
 /// A lease of the `running` hash: see lua/README.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +27,8 @@ pub(crate) struct LeaseFields<'a> {
     /// The job's position in the enqueue order.
     pub(crate) order: u64,
     pub(crate) claimed_ms: u64,
-    /// Whether the job is claimed only to get its key.
-    pub(crate) for_key: bool,
+    /// The text of the job's marks at its claim, or [`FOR_KEY`].
+    pub(crate) marks: &'a str,
     /// The job's entry in the due index from which it was claimed.
     pub(crate) member: &'a str,
     pub(crate) queue: &'a str,
@@ -37,7 +40,7 @@ pub(crate) struct LeaseFields<'a> {
 
 /// Parses a lease. `None` if it is not one of ours.
 pub(crate) fn parse_lease_fields(text: &str) -> Option<LeaseFields<'_>> {
-    const FIELD_COUNT: usize = 14;
+    const FIELD_COUNT: usize = 15;
 
     // The fields are short, so splitting on a set of characters is faster than splitting on a
     // single `char`.
@@ -51,7 +54,8 @@ pub(crate) fn parse_lease_fields(text: &str) -> Option<LeaseFields<'_>> {
     let crashes = next_field()?.parse().ok()?;
     let due_ms = next_field()?.parse().ok()?;
     let order = next_field()?.parse().ok()?;
-    let claimed = next_field()?;
+    let claimed_ms = next_field()?.parse().ok()?;
+    let marks = next_field()?;
     let member = next_field()?;
     let queue = next_field()?;
     let kind = next_field()?;
@@ -67,8 +71,8 @@ pub(crate) fn parse_lease_fields(text: &str) -> Option<LeaseFields<'_>> {
         crashes,
         due_ms,
         order,
-        claimed_ms: claimed.parse().ok()?,
-        for_key: claimed.starts_with('0'),
+        claimed_ms,
+        marks,
         member,
         queue,
         kind,
@@ -105,7 +109,7 @@ pub(crate) fn parse_lease(bytes: &[u8]) -> Option<ParsedLease> {
         max_attempts: fields.max_attempts,
         crashes: fields.crashes,
         claimed_ms: fields.claimed_ms,
-        for_key: fields.for_key,
+        for_key: fields.marks == FOR_KEY,
         due_ms: fields.due_ms,
         order: fields.order,
         queue: Name::new(fields.queue).ok()?,
@@ -129,6 +133,7 @@ pub(crate) struct ParsedJobHistory<'a> {
     pub(crate) session: &'a str,
     pub(crate) token: u64,
     pub(crate) events: u32,
+    pub(crate) marks: JobMarks,
     pub(crate) result: &'a [u8],
     /// Netstrings: see runner/crates/store/src/history.rs.
     pub(crate) history: &'a [u8],
@@ -151,6 +156,7 @@ pub(crate) fn parse_history(bytes: &[u8]) -> Option<ParsedJobHistory<'_>> {
         session,
         token,
         events,
+        marks,
     ] = fields[..]
     else {
         return None;
@@ -171,6 +177,7 @@ pub(crate) fn parse_history(bytes: &[u8]) -> Option<ParsedJobHistory<'_>> {
         session,
         token: token.parse().ok()?,
         events: events.parse().ok()?,
+        marks: JobMarks::parse(marks),
         result,
         history,
     })
@@ -199,6 +206,7 @@ impl ParsedJobHistory<'_> {
             due_ms: self.due_ms,
             settled: self.last_settled_lease(),
             result: Bytes::copy_from_slice(self.result),
+            marks: self.marks.clone(),
             events,
         }
     }

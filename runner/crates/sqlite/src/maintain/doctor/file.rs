@@ -11,7 +11,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, ffi};
 
 use crate::SqliteOptions;
 use crate::file::errors::store_error;
-use crate::file::open::MIGRATIONS;
+use crate::migrations::{self, MIGRATIONS};
 
 /// The oldest safe SQLite version. Older ones have a bug with a write-ahead log that several processes share.
 const SQLITE_VERSION_MIN: u32 = 3_051_003;
@@ -267,9 +267,7 @@ fn load_schema(connection: &Connection) -> rusqlite::Result<SchemaDefinitions> {
 /// The schema that this version's migrations create.
 fn expected_schema() -> rusqlite::Result<SchemaDefinitions> {
     let connection = Connection::open_in_memory()?;
-    for migration in MIGRATIONS {
-        connection.execute_batch(migration)?;
-    }
+    migrations::apply(&connection, 0)?;
     load_schema(&connection)
 }
 

@@ -1,6 +1,7 @@
 //! Checks jobs against their indexes: every lane entry matches its job, every lease has a job, and every job is
 //! waiting, leased or finished.
 
+use hourhand_core::job::Mark;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::StoreError;
 use hourhand_store::history::{finished_state, netstring, read_event};
@@ -463,10 +464,10 @@ fn quarantine_job(
 }
 
 /// Whether a newer job may have taken over this job's id (see `ids`). That is possible once the job has ended, even if
-/// it was requeued since. Earlier versions wrote no marks, and a full history may have dropped the event.
+/// it was requeued since. The migration may have missed the requeue in a full history.
 fn may_have_lost_id(job: &JobRow) -> bool {
     let Some(past) = &job.past else { return false };
-    !past.is_unfinished() || past.requeued || past.is_history_full()
+    !past.is_unfinished() || past.marks.has(Mark::RequeuedAt) || past.is_history_full()
 }
 
 /// Whether the job can free its id before its end: it can expire, its `id_until` is `started`, or it is the follow-up job of a batch.

@@ -121,7 +121,6 @@ impl LeaseRow {
             cancel: self.is_cancel_requested(),
             for_key: self.for_key,
             has_receipts,
-            may_have_committed_before: false,
             cost: LossCost::AttemptAndCrash,
         }
     }

@@ -3,7 +3,7 @@
 use hourhand_core::job::facts::{
     META_BATCH, META_DEADLINE, META_EXPIRES, META_FOLLOWS, META_INBOX, set, value,
 };
-use hourhand_core::job::{Job, NewJob, OnConflict};
+use hourhand_core::job::{Job, Mark, NewJob, OnConflict};
 use hourhand_store::{EnqueueDisposition, EnqueueReply, Lane, StoreError};
 
 use super::{JobEnqueuer, to_stored_job};
@@ -110,7 +110,7 @@ impl JobEnqueuer<'_> {
         if !self.created_records.contains(&record) {
             self.changed_records.insert(record);
             let mut past = JobHistoryRow::new(0, 0, due_ms, entry.place);
-            past.ran = holds_key;
+            past.marks.set(Mark::Ran, holds_key);
             past.save(tx, record)?;
             delete_attachments(tx, record)?;
         }

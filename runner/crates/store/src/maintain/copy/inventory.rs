@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use hourhand_core::job::facts::ReservedMetadata;
-use hourhand_core::job::{ConcurrencyKey, JobState};
+use hourhand_core::job::{ConcurrencyKey, JobState, Mark};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::stored::WorkflowRunKey;
 
@@ -352,7 +352,7 @@ fn job_version(
     // A deferred cancel leaves the job waiting, but must not get lost any more than an end.
     let state = match exported.end {
         Some(end) => letter_of(end.state),
-        None if exported.has_deferred_cancel() => "w, cancelling",
+        None if exported.marks.has(Mark::Cancelling) => "w, cancelling",
         None => "w",
     };
 
@@ -417,12 +417,12 @@ impl<'a> JobHistorySummary<'a> {
             Some(StoredHistoryEvent::Run {
                 started_us,
                 attempt,
-                is_step,
+                outcome,
                 ..
             }) => {
                 self.latest_us = started_us;
                 self.highest_attempt = self.highest_attempt.max(attempt);
-                if is_step {
+                if outcome == "step" {
                     self.last_change = text;
                 }
             }

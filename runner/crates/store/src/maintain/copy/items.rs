@@ -2,16 +2,12 @@
 
 use bytes::Bytes;
 use hourhand_core::effects::{StateEntry, StoredProgress};
-use hourhand_core::job::{Job, JobState};
+use hourhand_core::job::{Job, JobMarks, JobState};
 use hourhand_core::names::{JobId, Name};
 
 use crate::checks::lasting_name;
-use crate::history::{
-    JobProgressWithLease, LeaseSessionAndToken, add_event, netstring, read_event,
-};
-use crate::operate::change::CANCELLING;
+use crate::history::{JobProgressWithLease, LeaseSessionAndToken, add_event, netstring};
 use crate::work::recovery::LeaseOfLostRunner;
-use crate::work::unconfirmed;
 use crate::{AttemptLog, BatchState, IdRetention, JobRef, QueueCounts, Retention};
 
 /// The message of the event by which a copy cancels a job.
@@ -69,6 +65,8 @@ pub struct ExportedJob {
     pub end: Option<JobEnd>,
     /// Its result; empty if it has none.
     pub result: Bytes,
+    /// Its marks.
+    pub marks: JobMarks,
     /// The number of events in its history.
     pub events: u32,
     /// Its history, as every store keeps it (runner/crates/store/src/history.rs).
@@ -131,6 +129,7 @@ impl ExportedJob {
             due_ms,
             end: None,
             result: Bytes::new(),
+            marks: JobMarks::default(),
             events: 0,
             history: Bytes::new(),
             logs,
@@ -299,7 +298,7 @@ impl ExportedJob {
 
     /// Whether nothing has happened to it since it was enqueued.
     pub fn is_fresh(&self) -> bool {
-        let has_history = self.end.is_some() || self.events > 0;
+        let has_history = self.end.is_some() || self.events > 0 || !self.marks.is_empty();
         let was_claimed = self.attempt > 0 || self.max_attempts > 0 || self.crashes > 0;
         let has_moved = self.place != self.record || self.due_ms != self.first_due_ms;
         let is_backdated = self.due_ms < self.job.enqueued_ms;
@@ -319,21 +318,14 @@ impl ExportedJob {
         self.due_ms = lease.due_ms;
         self.place = lease.place;
 
-        let events = || self.stored_events().into_iter().filter_map(read_event);
-        let words = Vec::from_iter(events().map(unconfirmed::first_word));
-        let has_deferred_cancel = lease.crashes > 0 && unconfirmed::has_pending_cancel(words);
-        let lease = LeaseOfLostRunner {
-            cancel: lease.cancel || has_deferred_cancel,
-            may_have_committed_before: unconfirmed::may_have_committed(events()),
-            ..*lease
-        };
-
-        let decision = lease.fate(now_us / 1_000);
+        let decision = lease.fate(self.marks.clone(), now_us / 1_000);
+        self.marks = decision.marks;
         self.attempt = decision.attempt.unwrap_or(self.attempt);
         self.crashes = decision.crashes;
         for (word, runner, reason, message) in decision.events {
             self.append_event(now_us, word, runner, reason, &message);
         }
+        self.attempt -= u32::from(decision.returns_attempt);
 
         if let Some(state) = decision.end {
             let retention = if state == JobState::Dead {
@@ -342,8 +334,6 @@ impl ExportedJob {
                 Retention::FINISHED
             };
             self.finish(state, retention, id_retention, now_us);
-        } else if lease.cancel {
-            self.append_event(now_us, CANCELLING, "", "", unconfirmed::STILL_UNCONFIRMED);
         }
     }
 
@@ -397,16 +387,6 @@ impl ExportedJob {
         }
     }
 
-    /// Whether it waits for a runner to cancel it, also after [`take_back`](Self::take_back).
-    pub(super) fn has_deferred_cancel(&self) -> bool {
-        let events = split_events(&self.history)
-            .into_iter()
-            .filter_map(read_event);
-        let words = events.map(unconfirmed::first_word);
-
-        self.end.is_none() && self.crashes > 0 && unconfirmed::has_pending_cancel(words)
-    }
-
     /// The events that are stored in the source, without those that the copy has added.
     pub(super) fn stored_events(&self) -> Vec<&[u8]> {
         let mut events = split_events(&self.history);
@@ -433,6 +413,7 @@ impl ExportedJob {
         id_retention: IdRetention,
         now_us: u64,
     ) {
+        self.marks.record_end(state, now_us);
         self.is_first = false;
         self.is_member = false;
 

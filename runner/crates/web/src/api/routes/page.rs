@@ -12,7 +12,6 @@ use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{ConcurrencyKey, Job, JobView, TokenBatchNameSuffix};
 use hourhand_core::names::Name;
 use hourhand_core::steps::Step;
-use hourhand_core::steps::history::event_word;
 use hourhand_store::{JobListQuery, Store};
 use http::StatusCode;
 
@@ -193,7 +192,7 @@ fn redact_batch_details(view: &mut JobView) {
 /// Keeps only the name in each step's note. The rest may have a caught error, or name other jobs.
 fn redact_step_notes(view: &mut JobView) {
     for event in &mut view.history {
-        if event_word(event) == "step" {
+        if event.event == "step" {
             let step = event.message.as_deref().and_then(Step::named_in);
             event.message = step.map(|step| step.to_string());
         }

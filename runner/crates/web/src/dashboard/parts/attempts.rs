@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::outcome::FailureReason;
-use hourhand_core::steps::history::event_word;
 use hourhand_store::AttemptLog;
 use maud::{Html, html};
 
@@ -54,7 +53,7 @@ pub(crate) fn from_history(view: &JobView) -> Vec<JobAttempt<'_>> {
     let mut attempts: Vec<JobAttempt<'_>> = Vec::new();
     let mut started = None;
     for event in &view.history {
-        match event_word(event) {
+        match event.event.as_str() {
             "started" => started = Some(event),
             "requeued" => {
                 for attempt in &mut attempts {

@@ -1,0 +1,162 @@
+#!lua flags=allow-oom
+-- migrate: one step of the migration from layout 1 or 2. runner/crates/redis/src/maintain/migration.rs has their order.
+--
+-- KEYS  the globals, then the outbox
+-- ARGV  the name of a step, and the parameters of its function below
+-- Returns what that function does. nil if this shard needs no migration, or no more.
+--
+-- Each step leaves alone what is converted already, so a migration that was interrupted can start again.
+--- @include globals
+--- @include arguments
+--- @include clock
+--- @include limits
+--- @include metadata
+--- @include holders
+
+local OUTBOX = KEYS[GLOBALS + 1]
+local MIGRATING, SCAN_COUNT, OUTBOX_COUNT = 'migrating:', 1000, 50
+local steps = {}
+
+local sequence = redis.call('GET', KEY.seq) or ''
+local is_migrating = string.sub(sequence, 1, #MIGRATING) == MIGRATING
+
+-- Returns the name, the beat and the remaining ms of each runner that was seen within its lease.
+local function recent_runners(sessions, default_lease_ms)
+  local runners = {}
+  for i = 2, #sessions, 2 do
+    local beat, beat_ms, name, json = string.match(sessions[i], '^(%d+) (%d+)\31([^\31]*)\31(.*)$')
+    local is_json, info = pcall(cjson.decode, json)
+    local lease_ms = is_json and type(info) == 'table' and tonumber(info.lease_ms) or 0
+    local left_ms = beat and beat_ms + (lease_ms > 0 and lease_ms or default_lease_ms) - NOW_MS or 0
+    if left_ms > 0 then
+      runners[#runners + 1] = { name, beat, digits(left_ms) }
+    end
+  end
+  return runners
+end
+
+-- Locks older programs and their scripts out, unless there are recent runners. Returns those, and the number of entries to read.
+function steps.begin(default_lease_ms)
+  local sessions = is_migrating and {} or redis.call('HGETALL', KEY.sessions)
+  local runners = default_lease_ms ~= '' and recent_runners(sessions, tonumber(default_lease_ms)) or {}
+  if not is_migrating and not runners[1] then
+    redis.call('HSET', KEY.meta, 'layout', LAYOUT)
+    redis.call('SET', KEY.seq, MIGRATING .. (string.match(sequence, '%d+$') or '0'))
+    -- A runner that was only frozen claims nothing if its beat has gone back.
+    for i = 1, #sessions, 2 do
+      redis.call('HSET', KEY.sessions, sessions[i], (string.gsub(sessions[i + 1], '^%d+', '1')))
+    end
+  end
+  return { runners, redis.call('HLEN', KEY.running) + redis.call('HLEN', KEY.past) + redis.call('HLEN', KEY.ids) }
+end
+
+-- Changes the values of one page of a hash. Returns the next cursor, and the number of entries.
+local function convert_page(key, cursor, convert)
+  local next_cursor, entries = unpack(redis.call('HSCAN', key, cursor, 'COUNT', SCAN_COUNT))
+  for i = 1, #entries, 2 do
+    local value = convert(entries[i + 1])
+    if value then
+      redis.call('HSET', key, entries[i], value)
+    end
+  end
+  return { next_cursor, #entries / 2 }
+end
+
+-- A lease had no marks, and a zero before the time of a claim that was only for the job's key. Its old runner can't settle it any more.
+function steps.leases(cursor)
+  return convert_page(KEY.running, cursor, function(lease)
+    local head, zero, claimed, rest = string.match(lease, '^(%S+ %d+ %d+ %d+ %d+ %d+ %d+ )(0?)(%d+) (%d.*)$')
+    return head and head .. claimed .. (zero == '0' and ' for_key ' or ' - ') .. rest
+  end)
+end
+
+-- A zero stood before the record id of a job whose id was free.
+function steps.ids(cursor)
+  return convert_page(KEY.ids, cursor, function(entry)
+    return #entry == 15 and string.match(entry, '^0(%d+)$')
+  end)
+end
+
+-- The record with the last completion before the job's requeue, which version 0.3 didn't store. `completed_us` is '' for a job that
+-- was not requeued.
+local function with_completion(record, completed_us, may_be_outdated)
+  if completed_us == '' then
+    return record
+  end
+
+  local stored = tonumber(record_value(record, 'hourhand.completed_us') or '')
+  if may_be_outdated == '1' and not stored and not record_value(record, 'hourhand.unsure_us') then
+    record = record_with(record, 'hourhand.unsure_us', NOW_US)
+  end
+  if tonumber(completed_us) > (stored or 0) then
+    record = record_with(record, 'hourhand.completed_us', completed_us)
+  end
+  return record
+end
+
+local function note_size(record)
+  if #record > (tonumber(redis.call('HGET', KEY.meta, 'record_max') or '') or 0) then
+    redis.call('HSET', KEY.meta, 'record_max', digits(#record))
+  end
+end
+
+-- For each job: its record id, its new past, and two arguments for `with_completion`.
+function steps.put_pasts()
+  while arguments.remain() do
+    local rid, past, completed_us, may_be_outdated = arguments.texts(4)
+    local record = completed_us ~= '' and redis.call('HGET', KEY.jobs, rid)
+    if record and record_parse(rid, record) then
+      record = with_completion(record, completed_us, may_be_outdated)
+      redis.call('HSET', KEY.jobs, rid, record)
+      note_size(record)
+    end
+    redis.call('HSET', KEY.past, rid, past)
+  end
+  return 1
+end
+
+-- The start of an entry of the outbox up to its length, the job's past and logs, and its record.
+local function outbox_entry_parse(entry)
+  local head, length, at = string.match(entry, '^(%d+ %d+ %a )(%d+)\n()')
+  if not head then
+    return nil
+  end
+  local past, logs = cmsgpack.unpack(string.sub(entry, at, at + length - 1))
+  return head, past, logs, string.sub(entry, at + length)
+end
+
+-- Returns the number and the past, or '', of the next entries after this number.
+function steps.read_outbox(after)
+  local reply = {}
+  for _, entry in ipairs(redis.call('ZRANGEBYSCORE', OUTBOX, '(' .. after, '+inf', 'LIMIT', 0, OUTBOX_COUNT)) do
+    local _, past = outbox_entry_parse(entry)
+    reply[#reply + 1] = { digits(tonumber(redis.call('ZSCORE', OUTBOX, entry))), past or '' }
+  end
+  return reply
+end
+
+-- The same arguments as for `put_pasts`, with the numbers of entries.
+function steps.put_outbox()
+  while arguments.remain() do
+    local number, past, completed_us, may_be_outdated = arguments.texts(4)
+    local entry = redis.call('ZRANGEBYSCORE', OUTBOX, number, number)[1]
+    local head, _, logs, record = outbox_entry_parse(entry)
+    local more = cmsgpack.pack(past, logs)
+    redis.call('ZREM', OUTBOX, entry)
+    redis.call('ZADD', OUTBOX, number, head .. #more .. '\n' .. more .. with_completion(record, completed_us, may_be_outdated))
+  end
+  return 1
+end
+
+function steps.finish()
+  redis.call('SET', KEY.seq, LAYOUT .. ':' .. string.sub(sequence, #MIGRATING + 1))
+  return 1
+end
+
+local name = arguments.text()
+local layout = tonumber(redis.call('HGET', KEY.meta, 'layout') or '')
+local is_older = string.find(sequence, '^%d+$') or layout and layout < tonumber(LAYOUT)
+if is_migrating or name == 'begin' and is_older then
+  return steps[name](ARGV[2])
+end
+return nil
