@@ -92,7 +92,7 @@ local function is_spared(lane, state, rid)
   return gate and redis.call('ZLEXCOUNT', KEY.lines, '[' .. gate .. '\31', '(' .. gate .. ' ') > 0
 end
 
--- Counts dead letters that a limit in number or bytes has removed before they expired.
+-- Counts the dead letters that retention has removed.
 local function count_dropped(batch)
   if batch.dropped > 0 then
     hincr(KEY.totals, batch.lane.queue .. ':dropped', batch.dropped)

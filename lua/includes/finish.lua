@@ -53,7 +53,7 @@ local function finish(lane, job, past, state, policy)
   local batch = finish_batch(lane, state, policy)
   if policy.nothing and not is_spared(lane, state, job.rid) then
     pending.ending[job.rid] = state
-    if state == 'd' and policy.age ~= 0 then
+    if state == 'd' then
       batch.dropped = batch.dropped + 1
     end
     hdel(KEY.jobs, job.rid)

@@ -10,7 +10,7 @@ local function flush()
     for _, key in ipairs({ KEY.jobs, KEY.past, KEY.running, KEY.recalls, KEY.ids, KEY.totals, KEY.sizes, KEY.sessions, KEY.holders, KEY.logs, KEY.meta }) do
       expect('hash', key)
     end
-    for _, key in ipairs({ KEY.memory, KEY.made, KEY.orphans, KEY.dirt }) do
+    for _, key in ipairs({ KEY.memory, KEY.made, KEY.orphans, KEY.malformed }) do
       expect('zset', key)
     end
     -- A user who lacks one of these would leave half of a step. All take three arguments.

@@ -98,7 +98,7 @@ local function trim_finished(finished)
       if index.has_gaps then
         zrem(index.key, member)
       end
-      local rid, size, expire, rest = match(member, '^(%d+):(%d+):(%d+)(:?)')
+      local rid, size, rest = match(member, '^(%d+):(%d+):%d+(:?)')
       size = tonumber(size) or 0
       bytes, over, index.freed, index.gone = bytes - size, over - 1, index.freed + size, index.gone + 1
       local entry = rid and (rest == ':' or lane.kind ~= lane.queue) and done_parse(member)
@@ -107,7 +107,7 @@ local function trim_finished(finished)
       end
       if rid then
         jobs[#jobs + 1], pasts[#pasts + 1], rids[#rids + 1] = rid, rid, rid
-        if state == 'd' and tonumber(expire) > NOW_MS then
+        if state == 'd' then
           batch.dropped = batch.dropped + 1
         end
       end
@@ -116,6 +116,7 @@ local function trim_finished(finished)
       end
     end
     each_attached(rids, drop_attached)
+    batch.removed = #rids
     for _, index in ipairs({ own, twin }) do
       if index.gone > 0 then
         -- Without gaps, only the oldest entries leave the index in this step.

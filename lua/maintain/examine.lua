@@ -68,7 +68,7 @@ local function past_is_sound(job)
   return job.readable and (job.letter == 'w' or DONE[job.letter] ~= nil)
 end
 
-local ASIDE = { [KEY.orphans] = 'moved to the orphans', [KEY.dirt] = 'moved to the dirt' }
+local ASIDE = { [KEY.orphans] = 'moved to the orphans', [KEY.malformed] = 'moved to the malformed entries' }
 
 -- Stages the removal of an entry from its index.
 local function entry_out(lane, part, member, score, where)
@@ -99,7 +99,7 @@ local function examine_entry(lane, part, member)
   local entry = not waits and done_parse(member) or nil
   local rid = waits and member_parse(member) or entry and #entry.rid == 14 and entry.rid
   if not rid then
-    return found('wrong-entry', place, "it belongs to no job", entry_out(lane, part, member, score, KEY.dirt))
+    return found('wrong-entry', place, "it belongs to no job", entry_out(lane, part, member, score, KEY.malformed))
   end
   local job = job_load(rid)
   if not job then

@@ -35,11 +35,22 @@ local function recent_runners(sessions, default_lease_ms)
   return runners
 end
 
+-- Older programs check the layout only when they connect. But before their scripts change a job, they check the type of
+-- the key in which they kept malformed entries.
+local function lock_out_connected_programs()
+  local old_key = string.sub(KEY.seq, 1, -#'seq' - 1) .. 'dirt'
+  if redis.call('TYPE', old_key).ok == 'zset' then
+    redis.call('RENAME', old_key, KEY.malformed)
+  end
+  redis.call('SET', old_key, LAYOUT, 'NX')
+end
+
 -- Locks older programs and their scripts out, unless there are recent runners. Returns those, and the number of entries to read.
 function steps.begin(default_lease_ms)
   local sessions = is_migrating and {} or redis.call('HGETALL', KEY.sessions)
   local runners = default_lease_ms ~= '' and recent_runners(sessions, tonumber(default_lease_ms)) or {}
   if not is_migrating and not runners[1] then
+    lock_out_connected_programs()
     redis.call('HSET', KEY.meta, 'layout', LAYOUT)
     redis.call('SET', KEY.seq, MIGRATING .. (string.match(sequence, '%d+$') or '0'))
     -- A runner that was only frozen claims nothing if its beat has gone back.

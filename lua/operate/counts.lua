@@ -31,7 +31,7 @@ if redis.call('HLEN', KEY.running) <= LEASES_READ_MAX then
 end
 
 local reply = {
-  digits(NOW_MS), redis.call('HGET', KEY.meta, 'stale') or '0', redis.call('ZCARD', KEY.orphans), redis.call('ZCARD', KEY.dirt),
+  digits(NOW_MS), redis.call('HGET', KEY.meta, 'stale') or '0', redis.call('ZCARD', KEY.orphans), redis.call('ZCARD', KEY.malformed),
 }
 local function add(value)
   reply[#reply + 1] = value

@@ -1,11 +1,12 @@
 #!lua flags=allow-oom
--- prune: removes expired jobs and ids, up to a bound.
+-- prune: applies retention to stored jobs, and removes expired jobs and ids, up to a bound.
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
--- ARGV  most jobs to remove, bytes of remembered ids, lanes
+-- ARGV  most jobs to remove, bytes of remembered ids, lanes. Then for each lane to prune: 0, or 1 and the policies in force
+--       for its finished jobs and for its dead letters (see includes/finish.lua). The remaining lanes are their twins.
 -- Returns { jobs, ids, 1 when the bound was reached else 0, milliseconds until something expires (0: maybe now)
---       or '', 1 when some lanes are not listed else 0, how many have left the list now, then for each lane how many
---       dead letters of its queue limits have ever removed }
+--       or '', 1 when some lanes are not listed else 0, how many have left the list now, then for each lane to prune
+--       how many dead letters of its queue retention had removed before this call }
 --
 -- With one queue for each customer there are many lanes, most of them idle. Above LISTED_MAX, lanes without waiting,
 -- running or dead jobs leave the list that runners use. The next job puts its lane back. Until then `sizes` has their
@@ -20,8 +21,9 @@
 --- @include flush
 --- @include lanes
 --- @include finish
+--- @include dates
 
-local SWEEP, NEVER, LISTED_MAX = 200, 9000000000000000, 1000
+local SWEEP, LISTED_MAX = 200, 1000
 local limit = arguments.number()
 local memory_bytes = arguments.number()
 local jobs, remembered, next_end, has_more = 0, 0, NEVER, false
@@ -30,6 +32,9 @@ local function drop(lane, state, member, entry)
   jobs = jobs + 1
   if entry then
     remembered = remembered + drop_done(lane, state, member, entry)
+    if state == 'd' then
+      hincr(KEY.totals, lane.queue .. ':dropped', 1)
+    end
   else
     zrem(lane[DONE[state]], member)
   end
@@ -96,8 +101,18 @@ local function prune(lane, state, count)
 end
 
 local STATES = { 'c', 'x', 'd' }
-local lanes = lanes_read(arguments)
-for _, lane in ipairs(lanes) do
+local all_lanes, lanes = lanes_read(arguments), {}
+-- The finished indexes that have jobs.
+local indexes = {}
+while arguments.remain() do
+  local lane, policies = all_lanes[#lanes + 1], {}
+  lanes[#lanes + 1] = lane
+  lane.dropped = redis.call('HGET', KEY.totals, lane.queue .. ':dropped') or '0'
+  if arguments.number() == 1 then
+    policies.c = policy_read(arguments)
+    policies.x, policies.d = policies.c, policy_read(arguments)
+  end
+
   local counts = {}
   for part = 1, 7 do
     counts[part] = redis.pcall('ZCARD', lane[part])
@@ -105,12 +120,38 @@ for _, lane in ipairs(lanes) do
     lane.foreign = lane.foreign or type(counts[part]) ~= 'number'
   end
   for _, state in ipairs(STATES) do
-    if jobs < limit and not lane.foreign then
-      prune(lane, state, counts[DONE[state]])
+    if not lane.foreign and counts[DONE[state]] > 0 then
+      indexes[#indexes + 1] = { lane = lane, state = state, count = counts[DONE[state]], policy = policies[state] }
     end
   end
 end
+
+-- No job goes by its stored date until all have the dates that are in force.
+local dated = 0
+for _, index in ipairs(indexes) do
+  if index.policy and dated < limit then
+    dated = dated + set_dates(index.lane, index.state, index.policy.age, limit - dated, drop)
+  end
+end
 flush()
+has_more = dated >= limit
+
+for _, index in ipairs(indexes) do
+  if dated < limit and jobs < limit then
+    prune(index.lane, index.state, index.count)
+  end
+end
+flush()
+
+for _, index in ipairs(indexes) do
+  if index.policy and (index.policy.count or index.policy.bytes) and jobs < limit then
+    local batch = finish_batch(index.lane, index.state, index.policy)
+    -- Trimming removes up to twice as many.
+    batch.added = math.ceil(limit / 2)
+    retain()
+    jobs = jobs + (batch.removed or 0)
+  end
+end
 
 local ids = 0
 for _, memory in ipairs(MEMORIES) do
@@ -166,6 +207,6 @@ end
 local unlisted = redis.call('HEXISTS', KEY.meta, 'unlisted')
 local reply = { jobs, ids, more and 1 or 0, again, unlisted, rested }
 for _, lane in ipairs(lanes) do
-  reply[#reply + 1] = redis.call('HGET', KEY.totals, lane.queue .. ':dropped') or '0'
+  reply[#reply + 1] = lane.dropped
 end
 return reply

@@ -17,7 +17,7 @@ use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand_store::{
     AttemptDetails, BATCH_MAX, ClaimRequest, HeldSlots, IdRetention, Lane, LaneClaimRequest,
-    Retention, SessionId, Settlement, Store,
+    Retention, RetentionInForce, SessionId, Settlement, Store,
 };
 
 /// The payload: as large as in most comparisons of queues.
@@ -234,7 +234,10 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
         store.settle(&settlements).await.expect("settled");
         if pruned.elapsed() > Duration::from_secs(1) {
             pruned = monotonic();
-            store.prune().await.expect("pruned");
+            store
+                .prune(&RetentionInForce::default())
+                .await
+                .expect("pruned");
         }
     }
 }

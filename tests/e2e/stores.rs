@@ -12,6 +12,7 @@ pub(crate) mod month;
 pub(crate) mod outages;
 pub(crate) mod own_records;
 mod protocol_python;
+mod retention;
 pub(crate) mod sentinel;
 pub(crate) mod shards;
 pub(crate) mod spooling;

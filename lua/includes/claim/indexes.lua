@@ -67,7 +67,7 @@ local function new_due_indexes(lanes)
     end
   end
 
-  -- Moves a damaged entry out of its index, to KEY.orphans or KEY.dirt.
+  -- Moves a damaged entry out of its index, to KEY.orphans or KEY.malformed.
   function indexes.set_aside(where, lane, part, member, due)
     indexes.damaged = indexes.damaged + 1
     indexes.remove(lane[part], member)
@@ -91,7 +91,7 @@ local function new_due_indexes(lanes)
 
     if indexes.damaged > 0 then
       redis.call('ZREMRANGEBYRANK', KEY.orphans, 0, -SET_ASIDE_MAX - 1)
-      redis.call('ZREMRANGEBYRANK', KEY.dirt, 0, -SET_ASIDE_MAX - 1)
+      redis.call('ZREMRANGEBYRANK', KEY.malformed, 0, -SET_ASIDE_MAX - 1)
     end
   end
 

@@ -19,7 +19,7 @@ local function records_that_fit(entries, indexes, bytes_max)
     local rid = #member == 14 and member or member_parse(member)
     -- A positive number begins with a digit from 1 on, or is small.
     if not rid or (string.byte(entry.due) <= 48 and tonumber(entry.due) <= 0) then
-      indexes.set_aside(KEY.dirt, entry.lane, entry.part, member, entry.due)
+      indexes.set_aside(KEY.malformed, entry.lane, entry.part, member, entry.due)
     else
       bytes = bytes + (bounded and redis.call('HSTRLEN', KEY.jobs, rid) or 0)
       if bytes > bytes_max and #rids > 0 then

@@ -43,7 +43,7 @@ CREATE TABLE buckets (
 
 CREATE TABLE clock (
   one       INTEGER PRIMARY KEY CHECK (one = 1),
-  boot      TEXT NOT NULL,
+  boot_id      TEXT NOT NULL,
   offset_us INTEGER NOT NULL
 ) STRICT;
 
@@ -106,7 +106,7 @@ CREATE TABLE kept_by_lane (
   lane  INTEGER NOT NULL,
   state TEXT NOT NULL,
   jobs  INTEGER NOT NULL,
-  bytes INTEGER NOT NULL,
+  bytes INTEGER NOT NULL, dated_age_ms INTEGER, dated_until_ms INTEGER NOT NULL DEFAULT 0,
   PRIMARY KEY (lane, state)
 ) STRICT, WITHOUT ROWID;
 

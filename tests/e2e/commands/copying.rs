@@ -395,8 +395,8 @@ fn jobs_finished_in_the_source_since_a_rehearsal_do_not_run_again(on: StoreKind)
     here.ok(&["enqueue", "nonce", "--id", "later", "--delay", "1h"]);
     assert_eq!(here.ok(&copy), "6 jobs copied, 0 already there\n");
     here.ok(&["store", "reopen"]);
-    here.ok(&["job", "cancel", "cancelled"]);
     work_off(&here);
+    here.ok(&["job", "cancel", "cancelled"]);
     here.ok(&["enqueue", "nonce", "--id", "new"]);
     let again = here.json(&copy);
     let counts = ["copied", "renewed", "gone", "already_there"]

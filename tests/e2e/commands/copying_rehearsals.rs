@@ -145,13 +145,13 @@ fn a_retry_in_the_source_does_not_bring_back_a_job_that_ran_in_the_target(on: St
     let stores = stores(on);
     let [a, b] = stores
         .each_ref()
-        .map(|store| Hourhand::new(&store.url(), &["nonce"]));
-    a.ok(&["enqueue", "nonce", "--id", "retried"]);
+        .map(|store| Hourhand::new(&store.url(), &["nonce", "command"]));
+    a.ok(&["enqueue", "command", "--queue", "nonce", "--id", "retried"]);
     work_off(&a, &[]);
     a.ok(&["enqueue", "nonce"]);
     copy(&a, &b);
 
-    work_off(&b, &["--completed-age", "0"]);
+    work_off(&b, &["--kinds", "nonce", "--completed-age", "0"]);
     a.ok(&["job", "retry", "retried"]);
     check(&try_copy(&a, &b, &["--prefer", "source"]), 0, "");
 

@@ -12,6 +12,7 @@ use hourhand_harness::servers::redis_admin::command;
 use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::waiting::eventually;
+use hourhand_store::RetentionInForce;
 
 /// The payload of a job that becomes a dead letter at once.
 const DIES: &str = "do exit 65";
@@ -415,7 +416,9 @@ fn many_spared_dead_letters_protect_no_others(on: StoreKind) {
         tokio::runtime::Runtime::new().expect("a runtime"),
     );
     eventually("pruning passes the holders", || {
-        runtime.block_on(opened.prune()).expect("pruned");
+        runtime
+            .block_on(opened.prune(&RetentionInForce::default()))
+            .expect("pruned");
         (here.run(&["job", "show", "by-age"]).status.code() == Some(3)).then_some(())
     });
     here.manifest("c", HOLD);

@@ -102,18 +102,16 @@ fn further_attempts_write_once(store: StoreKind) {
     let runner = shop.runner();
     shop.ended();
 
-    gated(&shop, "dead", 1);
-    shop.crash_after_commit(runner, "dead");
+    gated(&shop, "last", 1);
+    shop.crash_after_commit(runner, "last");
     let _runner = shop.runner();
-    shop.here.job_in("dead", "dead");
-    shop.here.ok(&["job", "retry", "dead"]);
 
     let (jobs, mut writes) = (shop.ended(), shop.all_writes());
     for (id, attempt, runs) in [
         ("released", 1, 2),
         ("crashed", 2, 2),
         ("reclaimed", 1, 1),
-        ("dead", 1, 1),
+        ("last", 1, 1),
     ] {
         assert_eq!(
             (&result(&jobs[id])["attempt"], shop.gates.arrivals(id)),

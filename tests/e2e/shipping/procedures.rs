@@ -36,7 +36,7 @@ procedures! {
     backup::jobs_move_from_a_file_to_redis: ["Move to another store"];
     shards::the_files_of_all_shards_bring_back_single_jobs_and_restore_all: ["Back up shards", "Bring back jobs of shards"];
     upgrade::a_package_and_a_binary_are_replaced_while_a_job_runs: ["Upgrade one machine"];
-    upgrade::runners_on_one_redis_stop_for_an_upgrade_and_go_back_with_the_backup: ["Go back to an earlier version"];
+    upgrade::runners_on_one_redis_stop_for_an_upgrade_and_go_back_with_the_backup: ["Migrate Redis", "Go back to an earlier version"];
     upgrade::the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backup: ["Back up", "Restore"];
     upgrade::the_package_replaces_a_manual_installation: ["From a manual installation to the package"];
     upgrade::the_volume_of_an_early_image_gets_a_cache: ["Docker volumes of version 0.1"];

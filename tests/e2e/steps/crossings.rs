@@ -5,11 +5,18 @@ use serde_json::json;
 use super::acceptance::{with_database, write, written};
 use super::{Sagas, event, saga};
 use crate::databases::shop::{result, with};
+use hourhand_harness::output::check;
+use hourhand_harness::servers::database::DatabaseKind;
+use hourhand_harness::servers::proxy::RequestAction;
+use hourhand_harness::servers::proxy_group::ProxyGroup;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_restored_run_takes_the_path_that_it_has_written
     an_expired_run_keeps_its_id_and_may_still_return
+    a_step_catches_a_failed_commit_once_it_is_known_to_have_no_receipt
+    a_step_catches_its_failure_after_a_crash_and_without_its_grant
     event_reports_an_unknown_or_unreachable_run
     a_call_ends_without_its_last_job_and_refuses_a_deadlock
 }
@@ -186,4 +193,67 @@ fn id_with(sagas: &Sagas, start: &str) -> String {
         .find(|id| id.starts_with(start))
         .unwrap()
         .to_owned()
+}
+
+fn a_step_catches_a_failed_commit_once_it_is_known_to_have_no_receipt(store: StoreKind) {
+    let db = DatabaseKind::Postgres.start();
+    db.sql("create table writes (job text, step text)");
+    let sagas = Sagas::on(store.start(), Some(&db));
+    let links = ProxyGroup::to(db.port(), 1);
+    let proxy = links.proxy(0);
+    let url = db.url_at(proxy.port()) + "?sslmode=disable";
+    let database = db.settings_with("shop", &url);
+    let settings = format!("[ceiling]\nprivate = ['127.0.0.0/8']\n{database}");
+    std::fs::write(sagas.here.dir.path().join("hourhand.toml"), settings).unwrap();
+
+    let charge = with(write("charge"), "post", sagas.gate("charge"));
+    let charge = with(charge, "catch", [write("refund")]);
+    sagas.enqueue(&[with(saga("order", [charge]), "max_attempts", 1)]);
+    let _runner = sagas.here.runner(&[]);
+    sagas.gates.wait_for("charge", 1);
+
+    proxy.filter_requests(|request| {
+        let text = String::from_utf8_lossy(request).to_lowercase();
+        if text.contains("commit\0") {
+            RequestAction::Hold
+        } else {
+            RequestAction::Forward
+        }
+    });
+    sagas.gates.open("charge");
+    eventually("the commit is on its way", || proxy.holds().then_some(()));
+    proxy.refuse(true);
+    proxy.reset_all();
+    eventually("the attempt ends", || {
+        let shown = sagas.here.ok(&["job", "show", "order"]);
+        shown.contains("; it may have committed").then_some(())
+    });
+
+    // Another payload would have another receipt.
+    let edited = sagas.here.run(&["job", "edit", "order", "[]", "--retry"]);
+    check(&edited, 4, "has no attempt left");
+
+    proxy.filter_requests(|_| RequestAction::Forward);
+    proxy.hold(false, false);
+    proxy.refuse(false);
+    sagas.result("order");
+    assert_eq!(written(&db, "order"), "refund");
+    assert_eq!(sagas.gates.arrivals("charge"), 1);
+}
+
+fn a_step_catches_its_failure_after_a_crash_and_without_its_grant(store: StoreKind) {
+    let (sagas, _db) = with_database(store);
+    let refund = json!({"step": "refund", "post": sagas.gate("refund")});
+    let charge = with(write("charge"), "post", sagas.gate("charge"));
+    sagas.enqueue(&[saga("order", [with(charge, "catch", [refund])])]);
+    let mut runner = sagas.here.runner(&[]);
+    sagas.gates.wait_for("charge", 1);
+    runner.kill();
+
+    sagas.manifest("");
+    sagas.gates.open("charge");
+    sagas.gates.open("refund");
+    let _runner = sagas.here.runner(&[]);
+    sagas.result("order");
+    assert_eq!(sagas.gates.arrivals("refund"), 1);
 }

@@ -153,7 +153,7 @@ impl Month {
         if let TestStore::Sqlite(file) = &self.store {
             // The embedded store takes the time from the wall clock after a boot.
             file.client()
-                .execute("UPDATE clock SET boot = 'an earlier one'", [])
+                .execute("UPDATE clock SET boot_id = 'an earlier one'", [])
                 .unwrap();
         }
         if kills {

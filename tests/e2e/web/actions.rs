@@ -56,7 +56,7 @@ const RECORDED_TOO: &str = "dead delete, deploy abort, deploy promote, deploy ro
 /// Commands that are no actions of operators on this store, besides each `list`, `show` and `check`.
 const NO_ACTIONS: &str = "alerts test, api, batch delete, bench, completions, cron next, dashboard, database schema, deploy key, \
     dev, enqueue, handler new, handler build, handler upgrade, handler run, handler snapshot, handler test, handler versions, init, job logs, job replay, \
-    man-pages, plan, run, send, spool delete, spool drain, state get, stats, store copy, store reopen, watch";
+    man-pages, plan, run, send, spool delete, spool drain, state get, stats, store copy, store migrate, store reopen, watch";
 
 /// Each request, with its body and the text of its event.
 const REQUESTS: &[(&str, &str, &str)] = &[

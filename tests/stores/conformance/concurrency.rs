@@ -3,8 +3,8 @@
 use hourhand_core::job::{DueTime, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobRef, Retention, SettleReply, Settlement,
-    Store,
+    ClaimRequest, ClaimedJob, IdRetention, JobChange, JobRef, Retention, RetentionInForce,
+    SettleReply, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -148,7 +148,12 @@ async fn operate(random: &mut XorshiftRng, store: &dyn Store) {
                 .await
                 .expect("reclaim");
         }
-        _ => drop(store.prune().await.expect("prune")),
+        _ => drop(
+            store
+                .prune(&RetentionInForce::default())
+                .await
+                .expect("prune"),
+        ),
     }
 }
 

@@ -259,6 +259,11 @@ macro_rules! conformance {
                 of_ten_thousand_and_fifty_dead_letters_fifty_are_over_the_cap_and_counted
                 dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others
                 a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue;
+            work::retention_in_force:
+                a_shorter_age_removes_stored_jobs_of_its_kind_but_no_dead_letter
+                a_longer_age_saves_all_stored_jobs_however_many_are_past_their_dates
+                a_lower_count_or_size_removes_the_oldest_stored_jobs
+                an_awaited_job_outlasts_a_limit_of_zero;
             operate::change:
                 cancel_ends_only_unfinished_jobs
                 requeue_makes_finished_and_scheduled_jobs_ready

@@ -18,6 +18,7 @@ pub mod reclaim;
 pub mod retention;
 pub mod retention_bytes;
 pub mod retention_dead;
+pub mod retention_in_force;
 pub mod settle;
 pub mod steps;
 pub mod subscriber;

@@ -10,8 +10,8 @@ use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
-    BatchStore, EnqueueJobs, FindJobs, FleetLimits, PruneJobs, Retention, RunnerSessionStore,
-    SettleReply, StartRateLimit, ThroughputLimits,
+    BatchStore, EnqueueJobs, FindJobs, FleetLimits, PruneJobs, Retention, RetentionInForce,
+    RunnerSessionStore, SettleReply, StartRateLimit, ThroughputLimits,
 };
 
 use crate::support::{assert_whole, store_with};
@@ -232,7 +232,10 @@ async fn when_a_clock_is_set_right_durations_stay_as_long_as_they_were_and_times
             );
         }
         assert_eq!(view(&store, &noon).await.due_ms, noon_ms, "a time of day");
-        store.prune().await.expect("pruned");
+        store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("pruned");
         assert_eq!(
             view(&store, &id("ended")).await.state,
             JobState::Completed,
@@ -240,7 +243,10 @@ async fn when_a_clock_is_set_right_durations_stay_as_long_as_they_were_and_times
         );
 
         machine.pass(HOUR_MS - 60_000);
-        store.prune().await.expect("pruned");
+        store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("pruned");
         assert_eq!(
             store.find(None, &id("ended")).await,
             Ok(vec![]),

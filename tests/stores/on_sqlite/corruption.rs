@@ -131,7 +131,10 @@ const REST: [Wound; 15] = [
     ),
     ("sequence", "UPDATE sequence SET last = 2"),
     ("sequence", "DELETE FROM sequence"),
-    ("counter", "INSERT INTO kept_by_lane VALUES (1, 'q', 3, 4)"),
+    (
+        "counter",
+        "INSERT INTO kept_by_lane (lane, state, jobs, bytes) VALUES (1, 'q', 3, 4)",
+    ),
 ];
 
 const STATE: [Wound; 7] = [

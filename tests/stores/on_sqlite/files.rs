@@ -5,7 +5,8 @@ use std::path::Path;
 
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
-    CountJobs, EnqueueJobs, FindJobs, JobListQuery, Store, StoreError, WakeSignal, WakeSignalSource,
+    CountJobs, EnqueueJobs, FindJobs, JobListQuery, RetentionInForce, Store, StoreError,
+    WakeSignal, WakeSignalSource,
 };
 use rusqlite::Connection;
 
@@ -26,7 +27,7 @@ async fn errors(store: &impl Store) -> Vec<StoreError> {
         store.claim(&request).await.map(drop),
         store.list(&page).await.map(drop),
         store.counts().await.map(drop),
-        store.prune().await.map(drop),
+        store.prune(&RetentionInForce::default()).await.map(drop),
         store.leases(None).await.map(drop),
         store.identity().await.map(drop),
     ];
@@ -313,7 +314,13 @@ async fn corrupt_file_returns_a_damage_error() {
         std::fs::write(&bad, content).expect("written");
         let store = quick_store(&bad);
         let mut errors = errors(&store).await;
-        errors.extend(ManualRunner::new(&store, "t").store.prune().await.err());
+        errors.extend(
+            ManualRunner::new(&store, "t")
+                .store
+                .prune(&RetentionInForce::default())
+                .await
+                .err(),
+        );
         let query = JobListQuery {
             limit: 1_000,
             ..JobListQuery::default()

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimedJob, CountJobs, EnqueueJobs, FindJobs, JobListQuery, SettleJobs, SettleReply, Store,
-    StoreError, WakeSignal, WakeSignalSource,
+    ClaimedJob, CountJobs, EnqueueJobs, FindJobs, JobListQuery, RetentionInForce, SettleJobs,
+    SettleReply, Store, StoreError, WakeSignal, WakeSignalSource,
 };
 use tokio::sync::mpsc::Receiver;
 
@@ -147,6 +147,9 @@ async fn go_on(
     tokio::time::timeout(PATIENCE, woken)
         .await
         .expect("the listener has survived");
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     assert_whole(file);
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use hourhand_core::job::NewJob;
-use hourhand_store::{EnqueueJobs, FindJobs, JobListQuery, PruneJobs};
+use hourhand_store::{EnqueueJobs, FindJobs, JobListQuery, PruneJobs, RetentionInForce};
 
 use crate::support::{assert_whole, beside, bytes_of, quick_store, stranger, tell};
 use conformance::fixture::job;
@@ -40,7 +40,10 @@ async fn a_long_read_of_a_stranger_lets_the_log_grow_only_until_it_ends() {
     client.execute_batch("COMMIT").expect("ended");
     let long = bytes_of(&log);
     while bytes_of(&log) > 17 * MIB {
-        store.prune().await.expect("pruned");
+        store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("pruned");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     tell(&format!(

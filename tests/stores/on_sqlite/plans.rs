@@ -7,7 +7,7 @@ use hourhand_core::job::{DueTime, JobState, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     BATCH_MAX, CountJobs, EnqueueJobs, JobChange, JobListQuery, JobRef, LogWrite, Retention,
-    Settlement, Store,
+    RetentionInForce, Settlement, Store,
 };
 
 use crate::support::{quick_store, stranger, tell};
@@ -106,7 +106,12 @@ async fn every_verb(store: &dyn Store) {
         .reclaim(&leases, None, KEEP, CRASHED)
         .await
         .expect("taken back");
-    while store.prune().await.expect("pruned").more {}
+    while store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned")
+        .more
+    {}
     operators_verbs(store).await;
     store.end_session(&hand.session).await.expect("ended");
 }
@@ -265,7 +270,10 @@ async fn hundred(store: &dyn Store, file: &Path) -> [Cost; 4] {
         .collect();
     hand.settle_all(&settlements).await;
     let settled = total(file);
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     [enqueued, claimed, settled, total(file)]
 }
 

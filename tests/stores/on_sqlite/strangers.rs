@@ -8,8 +8,8 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::SqliteOptions;
 use hourhand_store::{
-    ClaimJobs, CountJobs, EnqueueJobs, FindJobs, JobListQuery, PruneJobs, ReclaimJobs, SettleJobs,
-    SettleReply, StoreError,
+    ClaimJobs, CountJobs, EnqueueJobs, FindJobs, JobListQuery, PruneJobs, ReclaimJobs,
+    RetentionInForce, SettleJobs, SettleReply, StoreError,
 };
 
 use crate::support::{assert_whole, store, store_with, stranger, tell};
@@ -45,7 +45,12 @@ async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
             async { (other.enqueue(&[job("a")]).await, done.fetch_add(1, SeqCst)) },
             async { (store.settle(&[settlement]).await, done.fetch_add(1, SeqCst)) },
             async { (store.claim(&request).await, done.fetch_add(1, SeqCst)) },
-            async { (other.prune().await, done.fetch_add(1, SeqCst)) },
+            async {
+                (
+                    other.prune(&RetentionInForce::default()).await,
+                    done.fetch_add(1, SeqCst),
+                )
+            },
             async { (hand.heartbeat().await, done.fetch_add(1, SeqCst)) },
         );
         assert_eq!(enqueued.0.map(|e| e.len()), Ok(1));
@@ -92,7 +97,7 @@ async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_hal
     };
     let (store, impatient) = (store(&file), store_with(&file, options));
     store.enqueue(&[job("a"), job("a")]).await.expect("taken");
-    while impatient.prune().await.is_err() {}
+    while impatient.prune(&RetentionInForce::default()).await.is_err() {}
     let mut hand = ManualRunner::new(&store, "s");
     let claimed = hand.claim_one("a").await;
     let client = stranger(&file);

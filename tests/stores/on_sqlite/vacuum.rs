@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hourhand_core::job::NewJob;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{BATCH_MAX, EnqueueJobs, PruneJobs, Retention, Settlement};
+use hourhand_store::{BATCH_MAX, EnqueueJobs, PruneJobs, Retention, RetentionInForce, Settlement};
 
 use crate::support::{assert_whole, beside, bytes_of, quick_store, stranger, tell};
 use conformance::fixture::{ManualRunner, job, settlement};
@@ -53,7 +53,10 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
     let largest = bytes_of(&file);
     let mut pruned = 0;
     loop {
-        let step = store.prune().await.expect("pruned");
+        let step = store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("pruned");
         pruned += step.jobs;
         look();
         if !step.more {
@@ -63,7 +66,10 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
     // Prunes continue as long as there is a runner.
     let mut prunes = 0;
     while bytes_of(&file) > 10 * MIB {
-        store.prune().await.expect("pruned");
+        store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("pruned");
         // So do heartbeats, which lead to a checkpoint. Only that shortens the file.
         let checkpoint =
             stranger(&file).query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));

@@ -11,8 +11,8 @@ use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
     ApiTokenStore, ChangeJobs, ClaimJobs, CountJobs, EnqueueDisposition, EnqueueJobs, ExamineStore,
     FindJobs, JobChangeOutcome, JobRef, JournalStore, JournalWrite, KindMinuteCounts, ManageQueues,
-    MinuteCountStore, PruneJobs, RepairStore, Retention, SessionId, SettleJobs, SettleReply,
-    Settlement, Store, StoreError, StoredApiToken, WakeSignal, WakeSignalSource,
+    MinuteCountStore, PruneJobs, RepairStore, Retention, RetentionInForce, SessionId, SettleJobs,
+    SettleReply, Settlement, Store, StoreError, StoredApiToken, WakeSignal, WakeSignalSource,
 };
 
 use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, name};
@@ -398,9 +398,14 @@ async fn a_user_without_journals_ends_and_removes_jobs_that_have_some() {
             .arg("faults:journals:{0}:all")
             .query(&mut server.client())
     };
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     assert_eq!(has_journals(), Ok(true));
-    all.prune().await.expect("pruned");
+    all.prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     assert_eq!(has_journals(), Ok(false));
 }
 
@@ -464,7 +469,10 @@ async fn a_user_who_may_only_read_journals_works_with_jobs_and_reads_journals() 
         Ok(vec![JobChangeOutcome::Done])
     );
     store.purge_step(&name("a"), None).await.expect("purged");
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
 }
 
 /// The log of this thread, as text.

@@ -17,8 +17,8 @@ use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
     ClaimJobs, ClaimRequest, ClaimedJob, CountJobs, EnqueueDisposition, EnqueueJobs, ExamineStore,
     HandlerStateStore, HeldSlots, IdRetention, Lane, LaneClaimRequest, ManageQueues, PruneJobs,
-    RepairStore, Retention, RunnerSessionStore, SessionId, SettleJobs, SettleReply, Settlement,
-    Store, StoreError, WakeSignal, WakeSignalSource,
+    RepairStore, Retention, RetentionInForce, RunnerSessionStore, SessionId, SettleJobs,
+    SettleReply, Settlement, Store, StoreError, WakeSignal, WakeSignalSource,
 };
 
 use crate::record::{PAYLOAD, damage_record};
@@ -400,7 +400,10 @@ async fn damaged_job_lane_or_index_blocks_no_others() {
         .arg("b:b")
         .query(&mut client)
         .expect("added");
-    store.prune().await.expect("the other lanes are pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("the other lanes are pruned");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -618,7 +621,10 @@ async fn a_server_at_its_memory_limit_takes_no_jobs_but_outcomes() {
         other.identity().await.expect("a first contact works").len(),
         20
     );
-    store.prune().await.expect("cleaning up works");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("cleaning up works");
     store
         .purge_step(&name("a"), None)
         .await

@@ -9,8 +9,8 @@ use hourhand_store::{
     ApiTokenStore, CanaryStore, ChangeJobs, ClaimJobs, CountJobs, EnqueueJobs, ExportJobs,
     FindJobs, FindingSeverity, HandlerStateStore, JobChange, JobListQuery, JobLogStore, JobRef,
     JournalStore, KindMinuteCounts, ManageQueues, MinuteCountStore, PruneJobs, ReclaimJobs,
-    RepairStore, Retention, RunnerSessionStore, SessionId, SettleJobs, SettleReply, Settlement,
-    Store, StoreError, StoredApiToken, StoredJournal,
+    RepairStore, Retention, RetentionInForce, RunnerSessionStore, SessionId, SettleJobs,
+    SettleReply, Settlement, Store, StoreError, StoredApiToken, StoredJournal,
 };
 
 use redis::Commands;
@@ -191,7 +191,14 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         (5, 5)
     );
     pass(store, 2).await;
-    assert_eq!(store.prune().await.expect("pruned").jobs, 1);
+    assert_eq!(
+        store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("pruned")
+            .jobs,
+        1
+    );
     store
         .delete(&[job_ref("mixed", "deleted")])
         .await
@@ -229,7 +236,10 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
         .zadd(key("done:mixed:pay:d"), &entry[0].0, entry[0].1)
         .expect("as it was");
     pass(store, 2).await;
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     assert_eq!(
         state(store, &id("retried")).await,
         hourhand_core::job::JobState::Ready,
@@ -515,7 +525,10 @@ async fn every_verb(store: &RedisStore) -> Vec<(&'static str, Option<StoreError>
         ),
         ("sessions", store.sessions().await.err()),
         ("leases", store.leases(None).await.err()),
-        ("prune", store.prune().await.err()),
+        (
+            "prune",
+            store.prune(&RetentionInForce::default()).await.err(),
+        ),
         ("counts", store.counts().await.err()),
         ("list", store.list(&list).await.err()),
         ("find", store.find(Some(&a), &id("waits")).await.err()),
@@ -826,7 +839,10 @@ async fn journals_that_an_earlier_version_wrote_are_removed_by_one_prune_after_t
     for some in go.chunks(hourhand_store::BATCH_MAX) {
         store.delete(some).await.expect("deleted");
     }
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     let left: usize = client.hlen(&all).expect("a count");
     assert_eq!(left, stay.len());
 }

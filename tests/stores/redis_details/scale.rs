@@ -16,7 +16,8 @@ use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
     AttemptDetails, BATCH_MAX, ChangeJobs, ClaimJobs, ClaimRequest, CountJobs, EnqueueJobs,
     FindJobs, HeldSlots, IdRetention, JobChange, JobListQuery, JobRef, Lane, LaneClaimRequest,
-    ManageQueues, PruneJobs, RepairStore, Retention, SessionId, SettleJobs, Settlement,
+    ManageQueues, PruneJobs, RepairStore, Retention, RetentionInForce, SessionId, SettleJobs,
+    Settlement,
 };
 
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -257,7 +258,10 @@ async fn operate_on_a_million_jobs() -> BacklogCosts {
     store.counts().await.expect("counted");
     record("count");
 
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     record("prune");
 
     assert_eq!(store.doctor(false).await, Ok(vec![]), "nothing is wrong");

@@ -203,6 +203,7 @@ fn ready_job_view(job: &NewJob) -> JobView {
         due_ms: 1,
         started_us: None,
         ended_us: None,
+        kept_until_ms: None,
         lateness_us: None,
         runner: None,
         handler: None,

@@ -58,6 +58,13 @@ pub struct RetentionSettings {
     pub dead: Retention,
 }
 
+impl RetentionSettings {
+    /// The retention for a job that a command or a request cancels. The runners that serve its kind apply their limits later.
+    pub fn for_cancels(self) -> Retention {
+        self.finished.without_size_limits()
+    }
+}
+
 impl Default for RetentionSettings {
     fn default() -> Self {
         Self {

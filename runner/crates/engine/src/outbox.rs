@@ -124,7 +124,7 @@ impl OutboxDrainer {
             processor: OutboxBatchProcessor::new(
                 name.clone(),
                 outbox_settings.clone(),
-                settings.retention.finished,
+                settings.retention.finished.without_size_limits(),
             ),
             store_handle: Arc::clone(store_handle),
             heartbeat: Arc::clone(heartbeat),

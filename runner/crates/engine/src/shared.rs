@@ -12,6 +12,7 @@ pub(crate) mod guest_job;
 pub(crate) mod in_flight;
 pub(crate) mod lane_watcher;
 pub(crate) mod lanes;
+pub(crate) mod peer_retention;
 pub(crate) mod retention_policy;
 pub(crate) mod runner_state;
 pub(crate) mod sent_so_far;

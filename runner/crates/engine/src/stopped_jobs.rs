@@ -9,8 +9,8 @@ use hourhand_core::job::Mark;
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{AttemptGrantsAndServices, SandboxAttemptReport};
-use hourhand_store::Settlement;
 use hourhand_store::work::recovery::lost_letter_message;
+use hourhand_store::{AttemptDetails, Settlement};
 use hourhand_util::units::rfc3339;
 
 use crate::databases::attempt::{DatabaseBackedAttempt, receipt_database};
@@ -177,10 +177,10 @@ async fn finish_without_new_work(
     }
 
     let Some(FinalReport { mut report, source }) = finished else {
-        return AttemptSettlement {
-            settlement: cause.settlement(executor, job).await,
-            step: None,
-        };
+        let settlement = cause.settlement(executor, job).await;
+        let details =
+            || build_attempt_details(executor, job, handler, started_at, started_boot_time);
+        return let_step_catch(executor, job, handler, settlement, details).await;
     };
     if matches!(
         source,
@@ -213,9 +213,7 @@ async fn finish_without_new_work(
     };
     let details = build_attempt_details(executor, job, handler, started_at, started_boot_time);
 
-    let mut settlement = executor
-        .retention
-        .settlement(job, Some(handler), outcome, Some(details));
+    let mut settlement = executor.retention.settlement(job, outcome, Some(details));
     settlement.effects = report.effects;
     AttemptSettlement {
         settlement,
@@ -234,6 +232,59 @@ async fn finish_expired_run(
     let last_step = job.steps.get()?.done.last()?;
     last_step.ended_ms?;
 
+    let report = replay_stored_steps(executor, job, handler).await;
+    match report.outcome {
+        SandboxOutcome::Completed(_) | SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => {
+            Some(report)
+        }
+        _ => None,
+    }
+}
+
+/// Adds the step of a dying run to its settlement, if that step catches the failure that is now known to have committed
+/// nothing.
+async fn let_step_catch(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+    handler: &Handler,
+    mut settlement: Settlement,
+    details: impl FnOnce() -> AttemptDetails,
+) -> AttemptSettlement {
+    let has_failed =
+        matches!(settlement.outcome, Outcome::Dead { reason, .. } if reason != FailureReason::Lost);
+    let was_checked = receipt_database(handler).is_some();
+    if !(handler.has_steps && has_failed && was_checked) {
+        return AttemptSettlement {
+            settlement,
+            step: None,
+        };
+    }
+
+    let report = replay_stored_steps(executor, job, handler).await;
+    if matches!(
+        report.outcome,
+        SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_)
+    ) {
+        return released(executor, job);
+    }
+
+    let step = report.step.filter(|new| new.catches_failure);
+    if let (Some(new), Outcome::Dead { message, .. }) = (&step, &mut settlement.outcome) {
+        // The stored error begins with the step's title, which a caught one doesn't.
+        if let Some(error) = message.strip_prefix(&format!("{}: ", new.step)) {
+            *message = error.to_owned();
+        }
+        settlement.run = Some(details());
+    }
+    AttemptSettlement { settlement, step }
+}
+
+/// Runs the handler of a stopped run up to its next step, which doesn't begin.
+async fn replay_stored_steps(
+    executor: &JobExecutor,
+    job: &ActiveJob,
+    handler: &Handler,
+) -> SandboxAttemptReport {
     let access = AttemptGrantsAndServices {
         grants: handler.grants.clone(),
         ..AttemptGrantsAndServices::default()
@@ -248,14 +299,7 @@ async fn finish_expired_run(
         job.stop.clone(),
         job.log.clone(),
     );
-    let report = run.await;
-
-    match report.outcome {
-        SandboxOutcome::Completed(_) | SandboxOutcome::Released(_) | SandboxOutcome::NoRoom(_) => {
-            Some(report)
-        }
-        _ => None,
-    }
+    run.await
 }
 
 /// Ends a job as expired, and frees its id unless it has stored a step.

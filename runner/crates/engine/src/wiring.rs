@@ -26,7 +26,6 @@ use crate::run::executor_pool::ExecutorPool;
 use crate::settle::outcome_writer::{OutcomeReceiver, OutcomeSender};
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
-use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::served::ServedHandlers;
 use crate::shared::shutdown::ShutdownSignal;
@@ -87,7 +86,7 @@ impl RunnerComponents {
         let heartbeat = Arc::new(HeartbeatSender::new(
             settings,
             &shared,
-            features.heartbeat_listeners(),
+            features.heartbeat_listeners(&shared.served),
         ));
         let schedule_gate =
             Arc::new(features.schedule_gate(&shared.store_handle, heartbeat.clone()));
@@ -104,7 +103,7 @@ impl RunnerComponents {
             start_checks: features.start_checks(schedule_gate.clone()),
             listeners: features.attempt_listeners(schedule_gate, listeners),
             outcomes,
-            retention: RetentionPolicy::new(settings),
+            retention: shared.served.retention.clone(),
             shortage_log: Default::default(),
             sql_retries: SqlRetryCounter::default(),
             repeat_turns: Default::default(),

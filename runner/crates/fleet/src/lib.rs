@@ -12,6 +12,7 @@ pub mod peer_reports;
 pub mod release_event;
 pub mod report;
 pub mod reporter;
+pub mod retention_report;
 pub mod run_history;
 pub mod runners;
 #[cfg(any(test, feature = "samples"))]

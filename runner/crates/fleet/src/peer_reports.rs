@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 
 use crate::database_wait::KindsWaitingForDatabase;
 use crate::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
+use crate::retention_report::ReportedRetention;
 
 /// Some fields of a [`RunnerReport`](crate::report::RunnerReport).
 #[derive(Debug, Default, Deserialize)]
@@ -19,6 +20,7 @@ pub struct PeerReport {
     pub databases: Vec<KindsWaitingForDatabase>,
     pub outboxes: BTreeMap<Name, OutboxTableHealthReport>,
     pub holds: BTreeMap<Name, ClaimPauseForOutboxLag>,
+    pub retention: ReportedRetention,
 }
 
 pub type PeerReports = BTreeMap<SessionId, PeerReport>;

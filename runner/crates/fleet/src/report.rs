@@ -20,6 +20,7 @@ use crate::database_wait::KindsWaitingForDatabase;
 use crate::liveness::is_live;
 use crate::origin_wait::KindsWaitingForWebhookServer;
 use crate::outbox_report::{ClaimPauseForOutboxLag, OutboxTableHealthReport};
+use crate::retention_report::ReportedRetention;
 use crate::work::RunnerWorkload;
 
 /// What one runner serves. A heartbeat has it as a [`CompactRunnerReport`].
@@ -56,6 +57,9 @@ pub struct RunnerReport {
     /// What it can't do: see [`hourhand_core::troubles`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub troubles: BTreeMap<String, String>,
+    /// How long it keeps finished jobs.
+    #[serde(default, skip_serializing_if = "ReportedRetention::is_default")]
+    pub retention: ReportedRetention,
     /// The version of the canaries' record that it follows.
     pub follows: u64,
     /// What keeps it from starting due jobs.

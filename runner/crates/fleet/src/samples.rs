@@ -101,6 +101,7 @@ pub fn dead_job() -> JobView {
         due_ms: 1_796_115_601_000,
         started_us: Some(1_796_115_601_001_234),
         ended_us: Some(1_796_115_601_003_300),
+        kept_until_ms: None,
         lateness_us: Some(1_234),
         runner: Some("host:7".to_owned()),
         handler: Some("0123456789ab".to_owned()),

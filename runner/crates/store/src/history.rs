@@ -81,6 +81,8 @@ pub struct JobHistory {
     pub max_attempts: u32,
     pub crashes: u32,
     pub due_ms: u64,
+    /// When a finished job's record is removed; `None` without a limit on its age.
+    pub kept_until_ms: Option<u64>,
     /// The last lease that was settled; `None` before the first, and after a reclaim.
     pub settled: Option<LeaseSessionAndToken>,
     pub result: Bytes,
@@ -307,6 +309,7 @@ fn view_at_enqueue(job: Job, due_ms: u64) -> JobView {
         due_ms,
         started_us: None,
         ended_us: None,
+        kept_until_ms: None,
         lateness_us: None,
         runner: None,
         handler: None,
@@ -363,6 +366,7 @@ fn apply_history(view: &mut JobView, history: &JobHistory) {
     view.attempt = history.attempt;
     view.crashes = history.crashes;
     view.due_ms = history.due_ms;
+    view.kept_until_ms = history.kept_until_ms;
     view.marks = history.marks.clone();
     if history.max_attempts > 0 {
         view.max_attempts = history.max_attempts;

@@ -54,7 +54,10 @@ pub use self::work::held_slots::HeldSlots;
 pub use self::work::logs::{AttemptLog, LogWrite};
 pub use self::work::outbox_rows::ApplyOutboxRows;
 pub use self::work::recovery::{JobRestoreOutcome, ListedLease, LostRunner, ReclaimCounts};
-pub use self::work::retention::{IdRetention, PruneProgress, ReservedJobId, Retention};
+pub use self::work::retention::{
+    AWAITED_RETENTION_MS, IdRetention, KindRetention, PruneProgress, ReservedJobId, Retention,
+    RetentionInForce,
+};
 pub use self::work::session::{
     BrokenModule, HeartbeatReply, LEASE_DEFAULT, LEASE_MIN, LeaseRecall, RecallAction,
     RegisteredSessions, ReportsBySession, RunnerInfo, SessionId, SessionSnapshot,

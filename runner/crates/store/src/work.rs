@@ -21,8 +21,8 @@ use tokio::sync::mpsc;
 use crate::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, CountJobs, EnqueueReply, HeartbeatReply,
     JobKeyAssignment, JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, LostRunner, Page,
-    PruneProgress, ReclaimCounts, RegisteredSessions, Retention, RunnerInfo, SessionId,
-    SessionSnapshot, SettleReply, Settlement, StoreError, WakeSignal,
+    PruneProgress, ReclaimCounts, RegisteredSessions, Retention, RetentionInForce, RunnerInfo,
+    SessionId, SessionSnapshot, SettleReply, Settlement, StoreError, WakeSignal,
 };
 
 /// The role of a store for runners and for programs that enqueue.
@@ -188,7 +188,10 @@ pub trait RestoreJobs: Send + Sync {
 #[async_trait]
 pub trait PruneJobs: Send + Sync {
     /// Removes finished jobs and remembered ids that have expired, up to a bound.
-    async fn prune(&self) -> Result<PruneProgress, StoreError>;
+    ///
+    /// Where limits are `in_force`, it first gives each stored job the date that their age says, and
+    /// also removes the oldest jobs over their count and bytes. A dead letter's date only moves later.
+    async fn prune(&self, in_force: &RetentionInForce) -> Result<PruneProgress, StoreError>;
 }
 
 /// Signals to runners.

@@ -43,7 +43,7 @@ impl Manual {
                     .entry(block.heading.clone())
                     .or_default()
                     .push(block.transcript()),
-                "text" => {}
+                "text" | "python" => {}
                 other => panic!("expected commands in a console block, got {other:?}: {block:?}"),
             }
         }

@@ -96,6 +96,7 @@ pub(super) fn runners_on_one_redis_stop_for_an_upgrade_and_go_back_with_the_back
         machine.follows_block(UPGRADE, PACKAGE);
         machine.assert_runs_package(NEWER);
     }
+    redis_machine.follows("Migrate Redis");
     store.job_in("during-the-upgrade", "completed");
 
     stop_all_runners(&machines);
@@ -194,5 +195,5 @@ pub(super) fn the_layout_of_redis_is_shown(manual: &Manual) {
     let store = Hourhand::new(&machine.starts_redis(""), &[]);
     machine.starts_runner_on(&store.store);
     enqueue(&store, "later", &["--delay", "1h"]);
-    assert_eq!(machine.follows_block("Versions of the formats", 0), "1\n");
+    assert_eq!(machine.follows_block("Versions of the formats", 0), "3\n");
 }

@@ -9,7 +9,7 @@ use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, Priority};
 use hourhand_store::maintain::examination::DiagnosticValue;
 use hourhand_store::{
     ChangeJobs, DoctorFinding, ExamineStore, IdRetention, JobChange, LogWrite, ManageQueues,
-    PruneJobs, RepairStore, Retention, Settlement, Store,
+    PruneJobs, RepairStore, Retention, RetentionInForce, Settlement, Store,
 };
 
 use crate::concurrency;
@@ -331,7 +331,10 @@ pub async fn operator_actions_cause_no_findings<B: Fixture>(fixture: B) {
         };
         other.settle_all(&[settled]).await;
     }
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     assert_eq!(findings(store).await, []);
     assert_eq!(fixture.audit().await, [""; 0]);
 }

@@ -12,8 +12,8 @@ use hourhand_store::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, DeleteBatchOutcome, EnqueueReply,
     HeartbeatReply, JobAmendment, JobChange, JobChangeOutcome, JobKeyAssignment, JobListQuery,
     JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PruneProgress, PurgeProgress,
-    ReclaimCounts, Retention, ScheduleChange, ScheduleChangeOutcome, SessionId, SettleReply,
-    Settlement, Store, StoreError, StoredSchedule,
+    ReclaimCounts, Retention, RetentionInForce, ScheduleChange, ScheduleChangeOutcome, SessionId,
+    SettleReply, Settlement, Store, StoreError, StoredSchedule,
 };
 
 use super::generate::{KINDS, MIXED};
@@ -268,7 +268,7 @@ async fn prune(store: &dyn Store) -> Result<PruneProgress, StoreError> {
     let mut idle_calls = 0;
 
     for _ in 0..CALLS_MAX {
-        let pruned = store.prune().await?;
+        let pruned = store.prune(&RetentionInForce::default()).await?;
         total.jobs += pruned.jobs;
         total.ids += pruned.ids;
 

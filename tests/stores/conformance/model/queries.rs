@@ -40,14 +40,7 @@ impl StoreModel {
 
         let starts: BTreeMap<&JobKey, u64> = self.start_times();
         for observed in &counts.queues {
-            let mut expected = self.queue_counts(&observed.queue, &starts, counts.now_ms);
-            let dropped = self
-                .totals
-                .get(&observed.queue)
-                .map(|totals| totals.dropped)
-                .unwrap_or_default();
-            expected.dead_dropped_total =
-                observed.dead_dropped_total.clamp(dropped.min, dropped.max);
+            let expected = self.queue_counts(&observed.queue, &starts, counts.now_ms);
 
             let mut observed = observed.clone();
             observed.kinds.sort_unstable();
@@ -109,7 +102,7 @@ impl StoreModel {
             enqueued_total: totals.enqueued,
             completed_total: totals.completed,
             failed_total: totals.failed,
-            dead_dropped_total: totals.dropped.min,
+            dead_dropped_total: totals.dropped,
         }
     }
 

@@ -11,7 +11,7 @@ use super::coverage::StoreRule;
 use super::gates::batches::FINAL_STATES;
 use super::job::{FinishedJob, JobPhase, ModelJob};
 use super::ops::{StoreOp, StoreReply};
-use super::state::{CountRange, FinishedIndex, JobKey, RetainedId, StepObservation, StoreModel};
+use super::state::{FinishedIndex, JobKey, RetainedId, StepObservation, StoreModel};
 use super::window::TimeWindow;
 
 /// An upper bound for the bytes of a record, without its payload, result, logs and history.
@@ -66,8 +66,8 @@ impl StoreModel {
         );
 
         if keeps_nothing && !is_spared {
-            if state == JobState::Dead && retention.age_ms != Some(0) {
-                self.count_dropped(&key.0, CountRange { min: 1, max: 1 });
+            if state == JobState::Dead {
+                self.count_dropped(&key.0);
             }
             self.drop_finished(key, now);
             return;
@@ -207,16 +207,7 @@ impl StoreModel {
 
             for key in gone {
                 if state == JobState::Dead {
-                    // A dead letter counts as dropped only if it hasn't expired anyway.
-                    let record_expiry = self
-                        .jobs
-                        .get(&key)
-                        .and_then(|job| job.finished()?.record_expiry);
-                    let count = CountRange {
-                        min: u64::from(record_expiry.is_none_or(|expiry| expiry.lo > now.hi)),
-                        max: u64::from(record_expiry.is_none_or(|expiry| expiry.hi > now.lo)),
-                    };
-                    self.count_dropped(&lane.queue, count);
+                    self.count_dropped(&lane.queue);
                 }
                 self.drop_finished(&key, now);
             }
@@ -224,10 +215,8 @@ impl StoreModel {
         Ok(())
     }
 
-    fn count_dropped(&mut self, queue: &Name, count: CountRange) {
-        let dropped = &mut self.totals.entry(queue.clone()).or_default().dropped;
-        dropped.min += count.min;
-        dropped.max += count.max;
+    fn count_dropped(&mut self, queue: &Name) {
+        self.totals.entry(queue.clone()).or_default().dropped += 1;
     }
 
     /// Checks that the store has removed the right jobs from an index, and returns them.
@@ -341,6 +330,10 @@ impl StoreModel {
         );
 
         for key in all_gone {
+            let finished = self.jobs[&key].finished();
+            if finished.is_some_and(|finished| finished.state == JobState::Dead) {
+                self.count_dropped(&key.0);
+            }
             self.drop_finished(&key, now);
         }
         self.retained_ids.retain(|_, old| {

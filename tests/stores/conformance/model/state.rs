@@ -53,7 +53,7 @@ pub(super) struct QueueTotals {
     pub(super) completed: u64,
     pub(super) failed: u64,
     /// Dead letters that a limit has removed. One that expires at the same moment may count or not.
-    pub(super) dropped: CountRange,
+    pub(super) dropped: u64,
 }
 
 /// The id of a finished job whose record is gone.

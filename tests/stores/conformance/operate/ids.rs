@@ -8,7 +8,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     ChangeJobs, ClaimedJob, EnqueueDisposition, EnqueueJobs, FindJobs, IdRetention, JobChange,
     JobChangeOutcome, JobIdReservationStore, JobLogStore, LogWrite, PruneJobs, ReclaimJobs,
-    RepairStore, ReservedJobId, Retention, SettleReply, Settlement, Store,
+    RepairStore, ReservedJobId, Retention, RetentionInForce, SettleReply, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -484,7 +484,12 @@ pub async fn the_memory_of_ids_is_that_of_the_store<B: Fixture>(fixture: B) {
             )
             .await;
         for _ in 0..100 {
-            if !store.prune().await.expect("pruned").more {
+            if !store
+                .prune(&RetentionInForce::default())
+                .await
+                .expect("pruned")
+                .more
+            {
                 break;
             }
         }

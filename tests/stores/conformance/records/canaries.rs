@@ -1,8 +1,8 @@
 //! The record of canaries, and the journals of attempts.
 
 use hourhand_store::{
-    CanaryStore, ChangeJobs, JournalStore, JournalWrite, PruneJobs, RepairStore, SettleReply,
-    StoreError, StoredCanaries,
+    CanaryStore, ChangeJobs, JournalStore, JournalWrite, PruneJobs, RepairStore, RetentionInForce,
+    SettleReply, StoreError, StoredCanaries,
 };
 
 use crate::fixture::*;
@@ -116,7 +116,10 @@ pub async fn a_journal_needs_the_lease_and_goes_with_its_job<B: Fixture>(fixture
         .delete(std::slice::from_ref(&place))
         .await
         .expect("deleted");
-    store.prune().await.expect("pruned");
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     assert_eq!(journal(None).await, None);
     enqueue_one(store, &job).await;
     assert_eq!(journal(None).await, None, "the new job has none");

@@ -3,7 +3,7 @@
 use hourhand_core::job::{JobState, NewJob};
 use hourhand_store::{
     ChangeJobs, ClaimJobs, CountJobs, EnqueueJobs, FindJobs, JobChange, JobListQuery, LISTED_MAX,
-    ManageQueues, QueueSelection, RepairStore, Store,
+    ManageQueues, QueueSelection, RepairStore, RetentionInForce, Store,
 };
 
 use crate::fixture::*;
@@ -29,7 +29,10 @@ fn lane_of(number: usize) -> hourhand_store::Lane {
 /// Continues until all lanes were looked at and nothing was removed.
 async fn prune_round(store: &dyn Store) -> usize {
     for calls in 1..1_000 {
-        let pruned = store.prune().await.expect("pruned");
+        let pruned = store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("pruned");
         if pruned.round && !pruned.more {
             return calls;
         }

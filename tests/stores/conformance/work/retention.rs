@@ -5,7 +5,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     ChangeJobs, CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, IdRetention, JobChange,
     JobChangeOutcome, JobListQuery, JobRef, PruneJobs, PruneProgress, RepairStore, Retention,
-    SettleJobs, Settlement, Store,
+    RetentionInForce, SettleJobs, Settlement, Store,
 };
 
 use crate::fixture::*;
@@ -13,7 +13,10 @@ use crate::fixture::*;
 pub async fn prune_all(store: &dyn Store) -> PruneProgress {
     let mut total = PruneProgress::default();
     for _ in 0..1_000 {
-        let pruned = store.prune().await.expect("prune answers");
+        let pruned = store
+            .prune(&RetentionInForce::default())
+            .await
+            .expect("prune answers");
         total.jobs += pruned.jobs;
         total.ids += pruned.ids;
         total.again_ms = pruned.again_ms;
@@ -266,7 +269,7 @@ pub async fn prune_returns_the_time_of_the_next_expiry<B: Fixture>(fixture: B) {
         fixture
             .open("beside")
             .await
-            .prune()
+            .prune(&RetentionInForce::default())
             .await
             .map(|pruned| pruned.again_ms),
         Ok(None)

@@ -1,4 +1,4 @@
-//! Dead letters that a limit in number or bytes removes are counted forever.
+//! Dead letters that retention removes are counted forever.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,20 @@ use hourhand_core::job::{JobState, JobView, NewJob};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
     ChangeJobs, ClaimRequest, JobChange, JobChangeOutcome, JobListQuery, JobRef, Lane,
-    LaneClaimRequest, PruneJobs, ReclaimJobs, RepairStore, Retention, Settlement, Store,
+    LaneClaimRequest, PruneJobs, ReclaimJobs, RepairStore, Retention, RetentionInForce, Settlement,
+    Store,
 };
 
 use crate::fixture::*;
 
 /// Runs jobs of a kind to their ends, in batches of 150.
-async fn end(store: &dyn Store, kind: &str, count: usize, outcome: Outcome, retention: Retention) {
+pub(super) async fn end(
+    store: &dyn Store,
+    kind: &str,
+    count: usize,
+    outcome: Outcome,
+    retention: Retention,
+) {
     let mut hand = ManualRunner::new(store, "finisher");
     for left in (1..=count).rev().step_by(150) {
         enqueue_all(store, &vec![job(kind); left.min(150)]).await;
@@ -136,7 +143,10 @@ async fn dead_and_dropped(store: &dyn Store) -> BTreeMap<String, (u64, u64)> {
         .iter()
         .map(|q| (q.queue.to_string(), (q.dead, q.dead_dropped_total)))
         .collect();
-    let pruned = store.prune().await.expect("pruned");
+    let pruned = store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
     assert!(!pruned.more);
     let told: BTreeMap<String, u64> = pruned
         .dead_dropped
@@ -175,7 +185,7 @@ pub async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<
         count: Some(3),
         ..KEEP
     };
-    // Other finished jobs are not counted, nor are expired ones, or those that were never to be kept.
+    // Other finished jobs are not counted.
     end(store, "fine", 10, completed(b""), three).await;
     end(store, "stopped", 10, Outcome::Cancelled, three).await;
     end(
@@ -235,16 +245,18 @@ pub async fn dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others<
     .await;
     end(store, "many", 10, dead(), three).await;
     pass(store, 2).await;
-    store.prune().await.expect("pruned");
-    let mut seen = dead_and_dropped(store).await;
-    // Four end in one step with a limit of three, so one is counted.
-    assert_eq!(seen.remove("aged"), Some((0, 1)));
+    store
+        .prune(&RetentionInForce::default())
+        .await
+        .expect("pruned");
+    let seen = dead_and_dropped(store).await;
     let expected = [
+        ("aged", (0, 4)),
         ("fine", (0, 0)),
         ("heavy", (0, 3)),
         ("many", (3, 7)),
         ("stopped", (0, 0)),
-        ("unkept", (0, 0)),
+        ("unkept", (0, 4)),
         ("unwanted", (0, 4)),
     ];
     assert_eq!(

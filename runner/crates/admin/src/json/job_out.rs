@@ -70,6 +70,9 @@ pub struct JobOut<'a> {
     /// The end of the job. An attempt that is retried doesn't set it.
     #[schemars(with = "Option<schema::TimestampSchema>")]
     finished_at: Option<String>,
+    /// When retention deletes a finished job, unless a limit in number or bytes does so sooner.
+    #[schemars(with = "Option<schema::TimestampSchema>")]
+    kept_until: Option<String>,
     /// The start delay of the last attempt; `null` while an attempt runs.
     lateness_ms: Option<f64>,
     /// The duration of the last attempt; `null` while an attempt runs.
@@ -221,6 +224,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             waits_for: None,
             started_at: view.started_us.map(rfc3339_us),
             finished_at: finished_us(view).map(rfc3339_us),
+            kept_until: view.kept_until_ms.map(rfc3339),
             lateness_ms: view.lateness_us.map(micros_to_millis),
             duration_ms: duration_us(view).map(micros_to_millis),
             cpu_ms: view.cpu.map(|usage| micros_to_millis(usage.cpu_us)),

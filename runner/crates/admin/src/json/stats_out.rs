@@ -84,7 +84,7 @@ pub struct QueueCountsOut<'a> {
     pub completed_total: u64,
     /// Attempts ever failed.
     pub failed_total: u64,
-    /// Dead letters that `dead_count` or `dead_bytes` has removed.
+    /// Dead letters that `dead_age`, `dead_count` or `dead_bytes` has removed.
     pub dead_dropped_total: u64,
 }
 

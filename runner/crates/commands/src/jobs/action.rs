@@ -14,7 +14,7 @@ use crate::print::output::print_note;
 use crate::stores::copy::moving::warn_if_moved;
 
 /// What a change does to the ids that finished jobs still reserve.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeepOrFreeJobIds {
     Keep,
     /// Only for deletes.

@@ -170,7 +170,7 @@ pub async fn run(
         CronCommand::Next(args) => print_next_times(context, args).await?,
         CronCommand::Remove { name } => {
             let source = context.machine.job_source();
-            let retention = hourhand_config::resolve_retention(&context.layers)?.finished;
+            let retention = hourhand_config::resolve_retention(&context.layers)?.for_cancels();
             schedules::remove(
                 &*context.open_store()?,
                 name,

@@ -99,11 +99,14 @@ pub enum JobCommand {
     /// which is the batch's job counts.
     Edit(JobEditArgs),
     /// Delete jobs that are not running, with their logs and history
+    ///
+    /// Give ids, or --all with --state for the jobs that match the filters when the command starts. It doesn't ask for
+    /// confirmation, so try --dry-run first.
     Delete {
         #[command(flatten)]
-        jobs: JobIdsArgs,
-        /// Also free the ids of finished jobs, which otherwise stay taken
-        #[arg(long)]
+        selection: JobSelectionArgs,
+        /// Also free the given ids of finished jobs, which otherwise stay taken
+        #[arg(long, conflicts_with = "all")]
         free_id: bool,
     },
 }
@@ -137,25 +140,15 @@ pub struct JobEditArgs {
     retry: bool,
 }
 
-/// Several jobs.
-#[derive(Debug, Args)]
-pub struct JobIdsArgs {
-    /// Ids of the jobs
-    #[arg(required = true)]
-    id: Vec<JobId>,
-    /// Queue of the jobs [default: search all]
-    #[arg(long, value_parser = parse_filter::<Name>)]
-    queue: Option<Name>,
-}
-
-/// The two commands that take ids or filters.
+/// The commands that take ids or filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CancelOrRetry {
+enum SelectionCommand {
     Cancel,
     Retry,
+    Delete(KeepOrFreeJobIds),
 }
 
-/// The jobs to cancel or retry: by their ids, or by filters.
+/// The jobs to cancel, retry or delete: by their ids, or by filters.
 #[derive(Debug, Args)]
 pub struct JobSelectionArgs {
     /// Ids of the jobs
@@ -196,24 +189,21 @@ pub async fn run(
         }
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(selection) => {
-            cancel_or_retry(context, CancelOrRetry::Cancel, selection).await
+            change_selected_jobs(context, SelectionCommand::Cancel, selection).await
         }
         JobCommand::Retry(selection) => {
-            cancel_or_retry(context, CancelOrRetry::Retry, selection).await
+            change_selected_jobs(context, SelectionCommand::Retry, selection).await
         }
-        JobCommand::Delete { jobs, free_id } => {
+        JobCommand::Delete { selection, free_id } => {
             let keep_or_free_ids = if *free_id {
                 KeepOrFreeJobIds::Free
             } else {
                 KeepOrFreeJobIds::Keep
             };
-            let queue = jobs.queue.as_ref();
-            action::change_jobs(
+            change_selected_jobs(
                 context,
-                JobChange::Delete,
-                &jobs.id,
-                queue,
-                keep_or_free_ids,
+                SelectionCommand::Delete(keep_or_free_ids),
+                selection,
             )
             .await
         }
@@ -225,9 +215,9 @@ pub async fn run(
     }
 }
 
-async fn cancel_or_retry(
+async fn change_selected_jobs(
     context: &mut CommandContext,
-    command: CancelOrRetry,
+    command: SelectionCommand,
     selection: &JobSelectionArgs,
 ) -> Result<ExitCode, ActionError> {
     if selection.id.is_empty() {
@@ -235,20 +225,18 @@ async fn cancel_or_retry(
     }
 
     let change = match command {
-        CancelOrRetry::Cancel => {
-            JobChange::Cancel(hourhand_config::resolve_retention(&context.layers)?.finished)
+        SelectionCommand::Cancel => {
+            JobChange::Cancel(hourhand_config::resolve_retention(&context.layers)?.for_cancels())
         }
-        CancelOrRetry::Retry => JobChange::Requeue,
+        SelectionCommand::Retry => JobChange::Requeue,
+        SelectionCommand::Delete(_) => JobChange::Delete,
+    };
+    let keep_or_free_ids = match command {
+        SelectionCommand::Delete(keep_or_free_ids) => keep_or_free_ids,
+        _ => KeepOrFreeJobIds::Keep,
     };
     let queue = selection.filter.queue.as_ref();
-    action::change_jobs(
-        context,
-        change,
-        &selection.id,
-        queue,
-        KeepOrFreeJobIds::Keep,
-    )
-    .await
+    action::change_jobs(context, change, &selection.id, queue, keep_or_free_ids).await
 }
 
 /// Prints all details of a job, with what it waits for.

@@ -147,6 +147,7 @@ fn timing_fields(view: &JobView, waits: &[WaitReasonOut], now_ms: u64) -> JobDet
     if let Some(us) = finished_us(view) {
         fields.push(("finished", timestamp(us / 1_000)));
     }
+    fields.extend(view.kept_until_ms.map(|ms| ("kept until", timestamp(ms))));
     if let Some(us) = view.lateness_us {
         fields.push(("lateness", duration(us)));
     }

@@ -32,7 +32,10 @@ pub(super) async fn run(context: &mut CommandContext) -> Result<ExitCode, Action
     let text = if migrated {
         format!("{address} is migrated: start the runners")
     } else {
-        format!("{address} needs no migration")
+        format!(
+            "{address} needs no migration: the namespace {} is up to date or empty",
+            settings.namespace
+        )
     };
     context
         .out

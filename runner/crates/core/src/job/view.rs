@@ -27,6 +27,9 @@ pub struct JobView {
     pub started_us: Option<u64>,
     /// When the last attempt ended, in microseconds since 1970.
     pub ended_us: Option<u64>,
+    /// When retention removes a finished job, in milliseconds since 1970; `None` without a limit on
+    /// its age. A limit in number or bytes may remove it sooner.
+    pub kept_until_ms: Option<u64>,
     /// How long after its due time the last attempt started, in microseconds.
     pub lateness_us: Option<u64>,
     /// The CPU usage of the last attempt, if its runner has measured it.

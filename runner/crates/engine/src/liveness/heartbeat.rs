@@ -22,7 +22,6 @@ use super::session::RunnerSession;
 use super::store_handle::StoreHandle;
 use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
-use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::send_if_changed;
 use crate::shared::shutdown::ShutdownSignal;
@@ -82,7 +81,7 @@ impl HeartbeatSender {
             lane_watcher: runner.lane_watcher.clone(),
             shutdown: runner.shutdown.clone(),
             listeners,
-            loss_recovery: DataLossRecovery::new(RetentionPolicy::new(settings)),
+            loss_recovery: DataLossRecovery::new(runner.served.retention.clone()),
             loss_recorder: Arc::default(),
             sending: tokio::sync::Mutex::default(),
             requests: Notify::new(),

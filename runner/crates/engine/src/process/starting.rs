@@ -189,7 +189,8 @@ async fn reclaim_local_sessions(
         }
     };
 
-    match reclaim_sessions(store, &gone.sessions(), settings.retention.dead, metrics).await {
+    let retention = settings.retention.dead.without_size_limits();
+    match reclaim_sessions(store, &gone.sessions(), retention, metrics).await {
         Ok(()) => gone.remove_files(),
         Err(error) => {
             tracing::warn!(%error, "earlier sessions of this host are left to their lease")

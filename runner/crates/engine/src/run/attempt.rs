@@ -19,7 +19,7 @@ use super::ended_attempt::{EndedAttempt, FinalReport, ReportSource};
 use super::executor::JobExecutor;
 use super::retry_policy::{AttemptRetrySettings, default_retry_settings, dropped_result_note};
 use super::sent_requests::start_recording;
-use crate::databases::attempt::DatabaseBackedAttempt;
+use crate::databases::attempt::{DatabaseBackedAttempt, receipt_database};
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{effective_limits, inherit_batch_scope};
 
@@ -50,6 +50,11 @@ impl<'a> JobAttempt<'a> {
         guest_job: &GuestJob,
     ) -> Option<Self> {
         let handler = &route.handler;
+
+        // No look can confirm an earlier commit any more.
+        if job.has_mark(Mark::Unconfirmed) && receipt_database(handler).is_none() {
+            job.set_mark(Mark::Unconfirmed, false);
+        }
 
         let mut sql = None;
         if !handler.grants.sql.is_empty() {

@@ -74,9 +74,7 @@ impl EndedAttempt<'_> {
         }
 
         let outcome = decide_outcome(self.report.outcome, self.retry, random_unit);
-        let handler = &*self.route.handler;
-        let mut settlement =
-            retention.settlement(self.job, Some(handler), outcome, Some(self.details));
+        let mut settlement = retention.settlement(self.job, outcome, Some(self.details));
         settlement.effects = self.report.effects;
         settlement.cpu = self.report.cpu;
 

@@ -159,9 +159,7 @@ impl JobExecutor {
 
     /// The settlement of a job whose history gets no run.
     pub(crate) fn settlement_without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
-        let handler = self.served.handler(&job.job.kind);
-        self.retention
-            .settlement(job, handler.as_deref(), outcome, None)
+        self.retention.settlement(job, outcome, None)
     }
 
     /// Releases a job that never started.
@@ -182,19 +180,14 @@ impl JobExecutor {
         self.release_prefetched(|job| job.lease.token == token);
     }
 
-    /// Settles a prefetched job as cancelled. False when there is none with this token.
+    /// Releases a prefetched job that was cancelled. The store applies the cancel, or defers it if the job may have a
+    /// receipt. False when there is none with this token.
     pub(crate) fn cancel_prefetched(&self, token: u64) -> bool {
         let taken = self
             .in_flight
             .take_prefetched(|job| job.lease.token == token);
         for job in &taken {
-            if job.crashes > 0 {
-                // It may have a receipt. The store then defers the cancel, and otherwise applies it.
-                self.release(job);
-            } else {
-                let settlement = self.settlement_without_run(job, Outcome::Cancelled);
-                self.outcomes.send(settlement, None);
-            }
+            self.release(job);
         }
         !taken.is_empty()
     }

@@ -158,9 +158,7 @@ pub(crate) fn charge_attempt_if_sent(
     }
     *settlement = Settlement {
         cpu: settlement.cpu,
-        ..executor
-            .retention
-            .settlement(job, handler.as_deref(), outcome, run)
+        ..executor.retention.settlement(job, outcome, run)
     };
 }
 

@@ -462,11 +462,7 @@ impl OutcomeWriter {
             MESSAGE_BYTES_MAX,
         );
 
-        let handler = self.lane_watcher.served.handler(&kind);
-        settlement.retention = self
-            .executor
-            .retention
-            .dead_letter_retention(handler.as_deref());
+        settlement.retention = self.executor.retention.for_lane(&settlement.lane).dead;
         settlement.outcome = Outcome::Dead {
             reason: FailureReason::Error,
             message,

@@ -1,5 +1,7 @@
 //! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by
-//! the handler's manifest.
+//! the handler's manifest, and raised to the limits of the other runners that serve the kind.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hourhand_config::RunnerSettings;
@@ -7,40 +9,47 @@ use hourhand_core::clock;
 use hourhand_core::job::facts::set_made_ids;
 use hourhand_core::job::{Job, MarkChanges};
 use hourhand_core::outcome::Outcome;
-use hourhand_handlers::Handler;
+use hourhand_handlers::{Handler, HandlerRegistry};
 use hourhand_sandbox::AttemptId;
-use hourhand_store::{AttemptDetails, ClaimedJob, IdRetention, Lane, Lease, Retention, Settlement};
+use hourhand_store::{
+    AttemptDetails, ClaimedJob, IdRetention, KindRetention, Lane, Lease, ListedLease, Retention,
+    Settlement,
+};
 
-#[derive(Debug, Clone, Copy)]
+use super::peer_retention::PeerRetentionTracker;
+
+#[derive(Clone)]
 pub(crate) struct RetentionPolicy {
-    /// For completed and cancelled jobs.
-    pub(crate) finished: Retention,
-    /// For dead letters.
-    pub(crate) dead: Retention,
-    pub(crate) id_memory: IdRetention,
+    settings: KindRetention,
+    id_memory: IdRetention,
+    registry: HandlerRegistry,
+    pub(crate) peers: Arc<PeerRetentionTracker>,
 }
 
 impl RetentionPolicy {
-    pub(crate) fn new(settings: &RunnerSettings) -> Self {
-        let retention = &settings.retention;
+    pub(crate) fn new(settings: &RunnerSettings, registry: HandlerRegistry) -> Self {
         Self {
-            finished: retention.finished,
-            dead: retention.dead,
+            settings: KindRetention {
+                finished: settings.retention.finished,
+                dead: settings.retention.dead,
+            },
             id_memory: settings.store.id_memory,
+            registry,
+            peers: Arc::default(),
         }
     }
 
-    /// Builds the settlement of a claimed job. `handler` is the version that serves its kind, if any.
+    /// Builds the settlement of a claimed job.
     pub(crate) fn settlement(
         &self,
         claimed: &ClaimedJob,
-        handler: Option<&Handler>,
         outcome: Outcome,
         run: Option<AttemptDetails>,
     ) -> Settlement {
+        let limits = self.for_lane(&claimed.lane);
         let mut retention = match outcome {
-            Outcome::Dead { .. } => self.dead_letter_retention(handler),
-            _ => self.finished_retention(handler),
+            Outcome::Dead { .. } => limits.dead,
+            _ => limits.finished,
         };
         if claimed.job.is_awaited() {
             retention = retention.for_awaited();
@@ -63,7 +72,7 @@ impl RetentionPolicy {
     /// Builds the settlement that releases a job that never started. The job keeps its position,
     /// and uses no attempt.
     pub(crate) fn release(&self, claimed: &ClaimedJob) -> Settlement {
-        self.settlement(claimed, None, Outcome::Released { message: None }, None)
+        self.settlement(claimed, Outcome::Released { message: None }, None)
     }
 
     /// Builds the settlement that releases a lease whose job is not in flight here.
@@ -75,23 +84,61 @@ impl RetentionPolicy {
             run: None,
             cpu: None,
             marks: MarkChanges::default(),
-            retention: self.finished,
+            retention: self.for_cancels(),
             id_memory: self.id_memory,
             effects: None,
             receipt: Bytes::new(),
         }
     }
 
-    /// How long a dead letter of a kind is kept.
-    pub(crate) fn dead_letter_retention(&self, handler: Option<&Handler>) -> Retention {
-        let from_manifest = handler.map(|handler| handler.retention_dead);
-        from_manifest.unwrap_or_default().apply_to(self.dead)
+    /// This runner's own limits for the kind that `handler` serves.
+    pub(crate) fn own_limits(&self, handler: &Handler) -> KindRetention {
+        KindRetention {
+            finished: handler.retention_finished.apply_to(self.settings.finished),
+            dead: handler.retention_dead.apply_to(self.settings.dead),
+        }
     }
 
-    /// How long a completed or cancelled job of a kind is kept.
-    fn finished_retention(&self, handler: Option<&Handler>) -> Retention {
-        let from_manifest = handler.map(|handler| handler.retention_finished);
-        from_manifest.unwrap_or_default().apply_to(self.finished)
+    /// The longest limits among this runner and the others that serve a lane. `None` if this runner has no handler for
+    /// it. A canary's limits don't count, because an abort could not bring back what they have removed.
+    pub(crate) fn in_force(&self, lane: &Lane) -> Option<KindRetention> {
+        let snapshot = self.registry.snapshot();
+        let kind = lane.served_kind();
+        let stable = snapshot
+            .handler(&kind)
+            .or_else(|| snapshot.handler_by_pattern(&kind))?;
+        Some(self.raised_by_peers(lane, self.own_limits(stable)))
+    }
+
+    /// The limits for a job that ends here. Without a handler, they give it a date and remove no other job.
+    pub(crate) fn for_lane(&self, lane: &Lane) -> KindRetention {
+        self.in_force(lane).unwrap_or_else(|| {
+            let limits = self.raised_by_peers(lane, self.settings);
+            KindRetention {
+                finished: limits.finished.without_size_limits(),
+                dead: limits.dead.without_size_limits(),
+            }
+        })
+    }
+
+    fn raised_by_peers(&self, lane: &Lane, own: KindRetention) -> KindRetention {
+        match self.peers.limits() {
+            Some(peers) => peers.longest(lane, own),
+            None => own,
+        }
+    }
+
+    /// The retention for jobs of any kind that this runner cancels.
+    pub(crate) fn for_cancels(&self) -> Retention {
+        self.settings.finished.without_size_limits()
+    }
+
+    /// The retention for those of these jobs that become dead letters because their runner is lost.
+    pub(crate) fn for_reclaims(&self, leases: &[ListedLease]) -> Retention {
+        let of_lanes = leases.iter().map(|listed| self.for_lane(&listed.lane).dead);
+        of_lanes
+            .fold(self.settings.dead, Retention::longest)
+            .without_size_limits()
     }
 
     /// How long a finished job's id is remembered. The job's own `id_until` comes first.

@@ -10,6 +10,7 @@ use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
 use tokio::sync::Notify;
 
+use super::retention_policy::RetentionPolicy;
 use super::slot_reserve::SlotReserve;
 
 pub(crate) mod databases;
@@ -24,6 +25,7 @@ pub(crate) struct ServedHandlers {
     only_queues: HashSet<Name>,
     pub(crate) namespace: Name,
     pub(crate) databases: Arc<DatabaseRegistry>,
+    pub(crate) retention: RetentionPolicy,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reload_requests: Option<Arc<Notify>>,
     reporting: report::HandlerReportCache,
@@ -34,6 +36,7 @@ impl ServedHandlers {
         let to_set = |names: &Option<BTreeSet<Name>>| names.iter().flatten().cloned().collect();
 
         Self {
+            retention: RetentionPolicy::new(settings, registry.clone()),
             registry,
             only_kinds: to_set(&settings.kinds),
             only_queues: to_set(&settings.queues),

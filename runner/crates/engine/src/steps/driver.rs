@@ -244,7 +244,7 @@ impl WorkflowStepDriver {
         };
         match &mut settlement.outcome {
             Outcome::Completed { .. } => {}
-            // A step that may have committed has not failed for certain.
+            // A step that may have committed catches its failure after the look at its receipt: see `stopped_jobs`.
             Outcome::Dead { reason, message }
                 if new_step.catches_failure && !self.job.has_mark(Mark::Unconfirmed) =>
             {
@@ -377,7 +377,7 @@ impl WorkflowStepDriver {
     pub(super) fn settlement(&self, outcome: Outcome, details: AttemptDetails) -> Settlement {
         self.executor
             .retention
-            .settlement(&self.job, Some(&self.handler), outcome, Some(details))
+            .settlement(&self.job, outcome, Some(details))
     }
 
     /// The details of an attempt in which no handler ran.

@@ -236,7 +236,7 @@ pass_to_inner_store! {
         fn offer(jobs: &[ClaimedJob]) -> Vec<JobRestoreOutcome>;
     }
     PruneJobs {
-        fn prune() -> PruneProgress;
+        fn prune(in_force: &RetentionInForce) -> PruneProgress;
     }
     FindJobs {
         fn find(queue: Option<&Name>, id: &JobId) -> Vec<JobView>;

@@ -210,7 +210,7 @@ impl LeaseRecoveryLoop {
             // The runner may be back by now: the store compares the beat in the same step.
             let snapshot = reply.sessions.iter().find(|other| other.session == session);
             let beat = Some(snapshot.map_or(0, |snapshot| snapshot.beat));
-            let retention = self.executor.retention.dead;
+            let retention = self.executor.retention.for_reclaims(&leases);
 
             let StoreHandle { store, metrics, .. } = &*self.store_handle;
             let event = leases::reclaim_session(

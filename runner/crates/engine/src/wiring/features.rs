@@ -28,6 +28,7 @@ use crate::schedules::start_gate::CronJobStartGate;
 use crate::settle::conflicts::StateConflictLogger;
 use crate::settle::dead_letters::ThrottledDeadLetterLogger;
 use crate::shared::fleet_share::FleetShareLimiter;
+use crate::shared::served::ServedHandlers;
 use crate::steps::hooks::WorkflowHooks;
 use crate::stopped_jobs::StoppedJobCheck;
 use crate::webhooks::origins::WebhookServerStatesByOrigin;
@@ -100,12 +101,16 @@ impl RunnerFeatures {
         listeners
     }
 
-    pub(super) fn heartbeat_listeners(&self) -> Vec<Arc<dyn HeartbeatListener>> {
+    pub(super) fn heartbeat_listeners(
+        &self,
+        served: &ServedHandlers,
+    ) -> Vec<Arc<dyn HeartbeatListener>> {
         vec![
             // First, because the loops that later listeners wake read the election.
             self.election.clone(),
             self.share.clone(),
             self.obstacles.clone(),
+            served.retention.peers.clone(),
             self.workflows.clone(),
             self.webhooks.clone(),
             self.schedule_data.clone(),

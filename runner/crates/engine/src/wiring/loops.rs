@@ -263,7 +263,7 @@ impl RunnerComponents {
             self.heartbeat.clone(),
             declared,
             self.features.schedule_runs.clone(),
-            self.executor.retention.finished,
+            self.executor.retention.for_cancels(),
             self.shared.shutdown.clone(),
             self.loops.register("schedules"),
         )

@@ -444,6 +444,12 @@ fn no_answer_error(label: &str) -> StoreError {
 
 /// Combines the errors of all nodes and servers. The result is temporary if any of them is.
 fn no_primary_error(label: &str, errors: &[StoreError]) -> StoreError {
+    // A primary has answered, and its error has the remedy.
+    let is_older = |error: &&StoreError| error.is_caused_by(StoreErrorCause::OlderFormat);
+    if let Some(older) = errors.iter().find(is_older) {
+        return older.clone();
+    }
+
     let messages: Vec<&str> = errors.iter().map(StoreError::text).collect();
     let text = format!("{label}: no primary found: {}", messages.join("; "));
 

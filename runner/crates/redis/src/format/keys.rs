@@ -35,7 +35,7 @@ const GLOBALS: [(&str, &str); 20] = [
     ("holders", "hash"),
     ("logs", "hash"),
     ("orphans", "zset"),
-    ("dirt", "zset"),
+    ("malformed", "zset"),
     ("meta", "hash"),
     ("buckets", "zset"),
     ("holdings", "hash"),

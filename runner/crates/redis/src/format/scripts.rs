@@ -133,6 +133,7 @@ includes!(
     "commit_jobs",
     "commit_state",
     "damaged",
+    "dates",
     "done",
     "due_since",
     "ended",

@@ -75,7 +75,7 @@ impl RepairStore for RedisStore {
         let mut quarantined = Vec::new();
         for (key, reason) in [
             ("orphans", QuarantinedEntry::ORPHAN),
-            ("dirt", QuarantinedEntry::DIRT),
+            ("malformed", QuarantinedEntry::DIRT),
         ] {
             let mut cmd = redis::cmd("ZREVRANGE");
             cmd.arg(self.keys.global(key))

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
     DoctorFinding, ExamineStore, FindingSeverity, PruneJobs, PruneProgress, QuarantinedEntry,
-    RepairStore, StoreDiagnostics, StoreError,
+    RepairStore, RetentionInForce, StoreDiagnostics, StoreError,
 };
 
 use super::search::OnMissingShardMap;
@@ -30,9 +30,10 @@ pub(super) struct ClusterPruneRound {
 
 #[async_trait]
 impl PruneJobs for ClusterStore {
-    async fn prune(&self) -> Result<PruneProgress, StoreError> {
+    async fn prune(&self, in_force: &RetentionInForce) -> Result<PruneProgress, StoreError> {
         let used = self.read_map().await?.used_shards();
-        let steps = run_concurrently(used.clone(), |shard| self.shard(shard).prune()).await?;
+        let steps =
+            run_concurrently(used.clone(), |shard| self.shard(shard).prune(in_force)).await?;
 
         let mut pruned = PruneProgress::default();
         let mut queues = BTreeSet::new();

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use hourhand_core::job::JobMarks;
 use hourhand_store::history::event_text;
-use hourhand_store::{Retention, SettleReply, Settlement, StoreError};
+use hourhand_store::{SettleReply, Settlement, StoreError};
 use redis::Value;
 
 use super::settle::{answer_letters, push_retention_policy};
@@ -284,7 +284,7 @@ impl<'a> FastPathCompletion<'a> {
             && lease.session == &*settlement.lease.session.0
             && lease.queue == settlement.lane.queue.as_str()
             && lease.kind == settlement.lane.kind.as_str();
-        if !is_own_receipt || settlement.commits().is_some() || !keeps_record(settlement.retention)
+        if !is_own_receipt || settlement.commits().is_some() || settlement.retention.keeps_nothing()
         {
             return None;
         }
@@ -351,11 +351,6 @@ impl<'a> FastPathCompletion<'a> {
 
 fn decimal_digits(number: u32) -> usize {
     number.checked_ilog10().unwrap_or(0) as usize + 1
-}
-
-/// Whether a policy keeps the record. If not, lua/work/settle.lua settles the job.
-fn keeps_record(retention: Retention) -> bool {
-    ![retention.age_ms, retention.count, retention.bytes].contains(&Some(0))
 }
 
 #[cfg(test)]

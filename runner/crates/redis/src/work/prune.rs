@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{PruneJobs, PruneProgress, StoreError};
+use hourhand_store::{KindRetention, PruneJobs, PruneProgress, RetentionInForce, StoreError};
 
+use super::settle::push_retention_policy;
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::keys::{lane_of_size_counter, parse_lane};
@@ -51,7 +52,7 @@ enum PruneLaneSource {
 
 #[async_trait]
 impl PruneJobs for RedisStore {
-    async fn prune(&self) -> Result<PruneProgress, StoreError> {
+    async fn prune(&self, in_force: &RetentionInForce) -> Result<PruneProgress, StoreError> {
         self.prune_journals().await?;
 
         let mut round = self.prune_round.lock().await;
@@ -61,12 +62,15 @@ impl PruneJobs for RedisStore {
         let mut dropped = BTreeMap::new();
         let mut newly_unlisted = 0;
         for step in lanes.list.chunks(LANES_PER_SCRIPT) {
-            let lanes = NumberedLanes::new(step.iter().cloned());
+            let lanes = NumberedLanes::new(step.iter().cloned()).with_twins();
             let mut args = vec![
                 JOBS_PER_SCRIPT.to_string().into(),
                 self.id_retention.bytes.to_string().into(),
             ];
             push_lanes(&mut args, &lanes);
+            for lane in step {
+                self.push_limits(&mut args, in_force.of(lane));
+            }
             let keys = self.lane_keys(&lanes);
             let reply = self
                 .connection
@@ -85,7 +89,8 @@ impl PruneJobs for RedisStore {
             round.has_unlisted_lanes = items.next_number::<u64>()? > 0;
             newly_unlisted += items.next_number::<u64>()?;
             for lane in step {
-                dropped.insert(lane.queue.clone(), items.next_number()?);
+                let total = items.next_number()?;
+                dropped.entry(lane.queue.clone()).or_insert(total);
             }
 
             if pruned.more {
@@ -121,6 +126,16 @@ impl PruneJobs for RedisStore {
 }
 
 impl RedisStore {
+    fn push_limits(&self, args: &mut Vec<Vec<u8>>, limits: Option<KindRetention>) {
+        let Some(limits) = limits else {
+            args.push("0".into());
+            return;
+        };
+        args.push("1".into());
+        push_retention_policy(args, limits.finished, self.id_retention);
+        push_retention_policy(args, limits.dead, self.id_retention);
+    }
+
     /// The next lanes to prune, and where the next call continues; `None` at the end of the round.
     async fn next_lanes_to_prune(
         &self,

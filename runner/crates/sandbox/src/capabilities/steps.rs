@@ -116,16 +116,19 @@ async fn begin_step(
 ) -> Result<wit::Begun> {
     let cursor = step_cursor(guest)?;
     let step = requested_step(StepKind::Step, name.clone(), None);
-    if let Some(done) = cursor.find_or_begin(step.clone())? {
+    let found = cursor.find_or_begin(step.clone());
+    if let Ok(Some(done)) = found {
         return Ok(match &done.error {
             Some(message) => wit::Begun::Failed(message.clone()),
             None => wit::Begun::Value(value_json(done)),
         });
     }
 
+    let admitted = found.map(drop);
     if let Some(new) = &mut cursor.new_step {
         new.catches_failure = catches;
     }
+    admitted?;
 
     // The key doesn't use the step's number: another version may add a step between two attempts.
     let uses = cursor.replay.count_uses(&step);
@@ -436,6 +439,10 @@ impl WorkflowStepCursor {
 impl AttemptCapabilityData {
     /// Turns the trap of a step into the handler's return, and takes the attempt's new step.
     pub(crate) fn end_step(&mut self, ended: GuestCallEnd) -> GuestEndWithStep {
+        let has_expired = self
+            .steps
+            .as_ref()
+            .is_some_and(|cursor| cursor.run.has_expired);
         let mut new_step = self.steps.take().and_then(|cursor| cursor.new_step);
         let end = match self.step_end(ended, new_step.is_some()) {
             Ok(end) => end,
@@ -453,7 +460,10 @@ impl AttemptCapabilityData {
             StepEndTrap::Completed => Ok(Vec::new()),
             StepEndTrap::Failed(failure) | StepEndTrap::Mismatch(failure) => Err(failure),
             StepEndTrap::Refused(reason) => {
-                if let Some(new_step) = &mut new_step {
+                // A stopped run is refused each step, and only shows which one is next.
+                if let Some(new_step) = &mut new_step
+                    && !has_expired
+                {
                     new_step.catches_failure = false;
                 }
                 Err(Failure::Permanent(reason))

@@ -145,7 +145,7 @@ impl AnchoredClock {
 
         let needs_new_anchor = anchor == 0 || anchored_us.is_none() || wrong_now_us.is_some();
         if may_write && needs_new_anchor {
-            let sql = "INSERT OR REPLACE INTO clock (one, boot, offset_us) VALUES (1, ?1, ?2)";
+            let sql = "INSERT OR REPLACE INTO clock (one, boot_id, offset_us) VALUES (1, ?1, ?2)";
             connection
                 .prepare_cached(sql)?
                 .execute((self.clock.boot_id(), offset_us))?;
@@ -196,7 +196,7 @@ impl AnchoredClock {
 }
 
 fn load_anchor(connection: &Connection) -> rusqlite::Result<Option<StoredClockAnchor>> {
-    let sql = "SELECT boot, offset_us, ifnull(anchor, 0), moving IS NOT NULL FROM clock LEFT JOIN anchors USING (one) WHERE one = 1";
+    let sql = "SELECT boot_id, offset_us, ifnull(anchor, 0), moving IS NOT NULL FROM clock LEFT JOIN anchors USING (one) WHERE one = 1";
     connection
         .prepare_cached(sql)?
         .query_row([], |row| {
@@ -301,7 +301,7 @@ mod tests {
         assert_eq!(reading.now_us / 1_000_000, 570, "the anchor is shared");
 
         connection
-            .execute("UPDATE clock SET boot = 'another'", [])
+            .execute("UPDATE clock SET boot_id = 'another'", [])
             .expect("written");
         assert_eq!(now(), 9_000, "after a boot the wall clock is all there is");
     }

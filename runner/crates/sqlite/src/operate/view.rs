@@ -116,6 +116,7 @@ fn to_history(past: JobHistoryRow) -> JobHistory {
         max_attempts: past.max_attempts,
         crashes: past.crashes,
         due_ms: past.due_ms,
+        kept_until_ms: past.end.and_then(|end| end.expire_ms),
         settled: past
             .last_settled_lease
             .map(|(session, token)| LeaseSessionAndToken { session, token }),

@@ -8,11 +8,13 @@ use hourhand_core::names::KEYED;
 use hourhand_store::history::letter_of;
 use hourhand_store::{IdRetention, Retention, StoreError};
 
+pub(crate) use self::dates::set_dates;
 pub(crate) use self::removable::{LaneIdRange, RemovableJob, jobs_past_retention};
 use self::removable::{oldest_removable_jobs, will_be_spared};
 use super::rows::{FinishedJobColumns, JobHistoryRow, JobRow};
 use crate::file::tx::{LaneAndQueueIds, SQL_INTEGER_MAX, Tx};
 
+mod dates;
 mod removable;
 
 /// The overhead counted for a remembered id in addition to its text, in bytes.
@@ -29,17 +31,6 @@ const FOREVER_MS: u64 = 1 << 52;
 pub(crate) struct JobAndIdRetention {
     pub(crate) retention: Retention,
     pub(crate) id_retention: IdRetention,
-}
-
-impl JobAndIdRetention {
-    fn keeps_nothing(&self) -> bool {
-        let Retention {
-            age_ms,
-            count,
-            bytes,
-        } = self.retention;
-        age_ms == Some(0) || count == Some(0) || bytes == Some(0)
-    }
 }
 
 /// A job that ends.
@@ -112,11 +103,11 @@ impl JobFinisher {
         tally.policy = policy;
 
         let is_dead = state == JobState::Dead;
-        let is_kept =
-            !policy.keeps_nothing() || (is_dead && will_be_spared(tx, job.record, job.lane.lane)?);
+        let is_kept = !policy.retention.keeps_nothing()
+            || (is_dead && will_be_spared(tx, job.record, job.lane.lane)?);
         if !is_kept {
             tx.end_batch_member(job.record, letter)?;
-            if is_dead && policy.retention.age_ms != Some(0) {
+            if is_dead {
                 tally.dropped_dead_letters += 1;
             }
 
@@ -194,7 +185,9 @@ impl JobFinisher {
             count_dropped_dead_letters(tx, lane.queue, tally.dropped_dead_letters)?;
             id_bytes_max = id_bytes_max.min(tally.policy.id_retention.bytes);
             if tally.added > 0 {
-                remembered_ids += evict_jobs_over_limits(tx, lane, letter, &tally)?;
+                let retention = tally.policy.retention;
+                let evicted = jobs_over_limits(tx, lane, letter, retention, tally.added)?;
+                remembered_ids += remove_by_retention(tx, evicted)?;
             }
         }
 
@@ -250,7 +243,7 @@ pub(crate) fn update_retained_size(
     .map(drop)
 }
 
-/// Counts dead letters that a limit in number or bytes has removed before they expired.
+/// Counts the dead letters that retention has removed.
 fn count_dropped_dead_letters(tx: &Tx<'_>, queue: i64, dropped: u64) -> Result<(), StoreError> {
     if dropped == 0 {
         return Ok(());
@@ -332,15 +325,15 @@ fn read_lane_usage(row: &rusqlite::Row<'_>) -> rusqlite::Result<(i64, RetentionU
     Ok((row.get(0)?, usage))
 }
 
-/// Removes the oldest finished jobs of a kind over its limits, which count both of its lanes
-/// together. Returns the number of newly remembered ids.
-fn evict_jobs_over_limits(
+/// The oldest finished jobs of a kind over its limits, which count both of its lanes together. The
+/// number of `added` jobs bounds how many it returns.
+pub(crate) fn jobs_over_limits(
     tx: &Tx<'_>,
     lane: LaneAndQueueIds,
     letter: &str,
-    tally: &FinishedJobsTally,
-) -> Result<u64, StoreError> {
-    let retention = tally.policy.retention;
+    retention: Retention,
+    added: u64,
+) -> Result<Vec<RemovableJob>, StoreError> {
     let lanes = usage_by_lane(tx, lane, letter)?;
     let mut total = RetentionUsage::default();
     for (_, usage) in &lanes {
@@ -348,10 +341,10 @@ fn evict_jobs_over_limits(
         total.bytes += usage.bytes;
     }
     if !total.exceeds(retention) {
-        return Ok(0);
+        return Ok(Vec::new());
     }
 
-    let mut budget = eviction_budget(tally.added);
+    let mut budget = eviction_budget(added);
     if let Some(max_bytes) = retention.bytes
         && total.bytes > max_bytes
     {
@@ -371,24 +364,32 @@ fn evict_jobs_over_limits(
     candidates.sort_by_key(|job| (job.ended_ms, job.record));
 
     let mut evicted = Vec::new();
-    let mut dropped_dead_letters = 0;
     for job in candidates.into_iter().take(budget as usize) {
         if !total.exceeds(retention) {
             break;
         }
         total.jobs = total.jobs.saturating_sub(1);
         total.bytes = total.bytes.saturating_sub(job.bytes);
-
-        let has_expired = job.expire_ms.is_some_and(|ms| ms <= tx.now_ms);
-        if letter == letter_of(JobState::Dead) && !has_expired {
-            dropped_dead_letters += 1;
-        }
         evicted.push(job);
+    }
+    Ok(evicted)
+}
+
+/// Removes jobs that retention no longer keeps, and counts the dead letters among them. Returns the
+/// number of newly remembered ids.
+pub(crate) fn remove_by_retention(tx: &Tx<'_>, jobs: Vec<RemovableJob>) -> Result<u64, StoreError> {
+    let mut dead_by_queue = HashMap::new();
+    for job in &jobs {
+        if job.state == letter_of(JobState::Dead) {
+            *dead_by_queue.entry(job.lane.queue).or_default() += 1;
+        }
+    }
+    for (queue, dropped) in dead_by_queue {
+        count_dropped_dead_letters(tx, queue, dropped)?;
     }
 
     let mut remover = FinishedJobRemover::default();
-    remover.remove(tx, evicted)?;
-    count_dropped_dead_letters(tx, lane.queue, dropped_dead_letters)?;
+    remover.remove(tx, jobs)?;
     remover.write_counts(tx)
 }
 

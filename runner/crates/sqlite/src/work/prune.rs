@@ -1,22 +1,27 @@
-//! Pruning: removes expired jobs and ids, and returns free pages to the disk. With many lanes, each call visits only some.
+//! Pruning: applies retention to stored jobs, removes expired jobs and ids, and returns free pages to the disk. With many
+//! lanes, each call visits only some.
 
 use async_trait::async_trait;
+use hourhand_core::job::JobState;
 use hourhand_core::names::Name;
-use hourhand_store::{PruneJobs, PruneProgress, StoreError};
+use hourhand_store::history::{finished_state, letter_of};
+use hourhand_store::{Lane, PruneJobs, PruneProgress, Retention, RetentionInForce, StoreError};
 
 use super::subscriber::trim_signals;
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
-use crate::file::tx::Tx;
+use crate::file::tx::{LaneAndQueueIds, Tx};
 use crate::records::journals::delete_old_journals;
 use crate::tables::finish::{
-    FinishedJobRemover, LaneIdRange, evict_remembered_ids, forget_id, jobs_past_retention,
-    remembered_ids_expiring_by,
+    LaneIdRange, evict_remembered_ids, forget_id, jobs_over_limits, jobs_past_retention,
+    remembered_ids_expiring_by, remove_by_retention, set_dates,
 };
 use crate::tables::lane_heads::earlier_of;
 
 /// Most jobs, and most ids, that one call removes.
 const REMOVALS_MAX: u64 = 500;
+/// Most jobs whose dates one call checks.
+const DATES_MAX: u64 = 2_000;
 /// Lanes that one call looks at.
 const LANES_PER_CALL: u64 = 500;
 /// Pages that one call returns to the disk.
@@ -48,18 +53,19 @@ impl Default for PrunePassProgress {
 
 #[async_trait]
 impl PruneJobs for SqliteStore {
-    async fn prune(&self) -> Result<PruneProgress, StoreError> {
+    async fn prune(&self, in_force: &RetentionInForce) -> Result<PruneProgress, StoreError> {
+        let in_force = in_force.clone();
         let pass = *self.prune_pass.lock();
         let (pruned, pass) = self
             .database
-            .write(NeedsFsync::No, move |tx| prune(tx, pass))
+            .write(NeedsFsync::No, move |tx| prune(tx, pass, &in_force))
             .await?;
         *self.prune_pass.lock() = pass;
         Ok(pruned)
     }
 }
 
-/// The dead letters that limits have ever removed, by queue.
+/// The dead letters that retention has ever removed, by queue.
 fn dropped_dead_letters(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Vec<(Name, u64)>, StoreError> {
     let rows = tx.rows(
         "SELECT name, dropped FROM lanes CROSS JOIN queues USING (queue) WHERE lane > ?1 AND lane <= ?2 AND ns = ?3",
@@ -77,6 +83,7 @@ fn dropped_dead_letters(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Vec<(Name, u6
 fn prune(
     tx: &Tx<'_>,
     mut pass: PrunePassProgress,
+    in_force: &RetentionInForce,
 ) -> Result<(PruneProgress, PrunePassProgress), StoreError> {
     if tx.is_correcting_clock {
         let pruned = PruneProgress {
@@ -96,7 +103,7 @@ fn prune(
         after: pass.last_lane,
         last: last_lane.unwrap_or(i64::MAX),
     };
-    let mut pruned = remove_expired(tx, lanes)?;
+    let mut pruned = remove_expired(tx, lanes, in_force)?;
     let has_vacuumed = vacuum_if_needed(tx)?;
 
     if !pruned.more {
@@ -120,15 +127,96 @@ fn prune(
     Ok((pruned, pass))
 }
 
-/// Removes expired jobs of these lanes, and old ids, signals and journals, each up to a bound.
-fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<PruneProgress, StoreError> {
-    let mut pruned = PruneProgress::default();
+/// The finished jobs of one lane and state, with the limits that are in force for them.
+struct LimitedJobs {
+    lane: LaneAndQueueIds,
+    state: JobState,
+    retention: Retention,
+}
 
-    let found = jobs_past_retention(tx, lanes, REMOVALS_MAX)?;
-    pruned.jobs += found.jobs.len() as u64;
-    let mut remover = FinishedJobRemover::default();
-    remover.remove(tx, found.jobs)?;
-    let newly_remembered = remover.write_counts(tx)?;
+fn limited_jobs(
+    tx: &Tx<'_>,
+    lanes: LaneIdRange,
+    in_force: &RetentionInForce,
+) -> Result<Vec<LimitedJobs>, StoreError> {
+    let read = |row: &rusqlite::Row<'_>| {
+        let lane = LaneAndQueueIds {
+            lane: row.get(0)?,
+            queue: row.get(1)?,
+        };
+        let (queue, kind, letter): (String, String, String) =
+            (row.get(2)?, row.get(3)?, row.get(4)?);
+        Ok((lane, queue, kind, letter))
+    };
+    let rows = tx.rows(
+        "SELECT lane, queue, name, kind, state FROM lanes CROSS JOIN queues USING (queue) CROSS JOIN kept_by_lane USING (lane) \
+         WHERE lane > ?1 AND lane <= ?2 AND ns = ?3 AND kept_by_lane.jobs > 0",
+        (lanes.after, lanes.last, tx.ns),
+        read,
+    )?;
+
+    let limited = rows.into_iter().filter_map(|(lane, queue, kind, letter)| {
+        let limits = in_force.of(&Lane {
+            queue: Name::new(&queue).ok()?,
+            kind: Name::new(&kind).ok()?,
+        })?;
+        let state = finished_state(&letter)?;
+        let retention = match state {
+            JobState::Dead => limits.dead,
+            _ => limits.finished,
+        };
+        Some(LimitedJobs {
+            lane,
+            state,
+            retention,
+        })
+    });
+    Ok(limited.collect())
+}
+
+/// Gives the next jobs the dates that are in force. Returns whether all have them now.
+fn set_all_dates(tx: &Tx<'_>, limited: &[LimitedJobs]) -> Result<bool, StoreError> {
+    let mut left = DATES_MAX;
+    for jobs in limited {
+        left -= set_dates(tx, jobs.lane.lane, jobs.state, jobs.retention.age_ms, left)?;
+        if left == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Removes the jobs of these lanes that retention no longer keeps, and old ids, signals and journals, each up to a bound.
+fn remove_expired(
+    tx: &Tx<'_>,
+    lanes: LaneIdRange,
+    in_force: &RetentionInForce,
+) -> Result<PruneProgress, StoreError> {
+    let mut pruned = PruneProgress {
+        dead_dropped: dropped_dead_letters(tx, lanes)?,
+        ..PruneProgress::default()
+    };
+    let limited = limited_jobs(tx, lanes, in_force)?;
+    let mut newly_remembered = 0;
+
+    // No job goes by its stored date until all have the dates that are in force.
+    let mut has_more_jobs = !set_all_dates(tx, &limited)?;
+    if !has_more_jobs {
+        let found = jobs_past_retention(tx, lanes, REMOVALS_MAX)?;
+        has_more_jobs = found.may_have_more;
+        pruned.jobs += found.jobs.len() as u64;
+        newly_remembered += remove_by_retention(tx, found.jobs)?;
+    }
+
+    for jobs in limited {
+        if pruned.jobs >= REMOVALS_MAX {
+            break;
+        }
+        let letter = letter_of(jobs.state);
+        let evicted = jobs_over_limits(tx, jobs.lane, letter, jobs.retention, REMOVALS_MAX / 2)?;
+        pruned.jobs += evicted.len() as u64;
+        newly_remembered += remove_by_retention(tx, evicted)?;
+    }
 
     for (queue, id) in remembered_ids_expiring_by(tx, tx.now_ms, REMOVALS_MAX)? {
         forget_id(tx, queue, &id)?;
@@ -143,10 +231,11 @@ fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<PruneProgress, Stor
     trim_signals(tx)?;
     delete_old_journals(tx)?;
 
-    pruned.dead_dropped = dropped_dead_letters(tx, lanes)?;
     let id_bytes = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])?;
-    pruned.more =
-        found.may_have_more || pruned.ids >= REMOVALS_MAX || id_bytes > tx.id_retention.bytes;
+    pruned.more = has_more_jobs
+        || pruned.jobs >= REMOVALS_MAX
+        || pruned.ids >= REMOVALS_MAX
+        || id_bytes > tx.id_retention.bytes;
     Ok(pruned)
 }
 

@@ -64,7 +64,7 @@ impl BulkRequest {
         caller.check_role(TokenRole::Read)?;
         check_filter(caller, &filter.query, &filter.search)?;
 
-        let retention = api.retention.finished;
+        let retention = api.retention.for_cancels();
         let selection = BulkSelection::new(action, filter.query, &filter.search, cutoff, retention)
             .map_err(|error| ApiError::bad_request(error.to_string()))?;
 

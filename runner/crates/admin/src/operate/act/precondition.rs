@@ -1,4 +1,4 @@
-//! Refuses a change after which a job could only expire, be cancelled, or start without its batch.
+//! Refuses a change after which a job could only expire, be cancelled, die, or start without its batch.
 
 use hourhand_core::job::{DueTime, JobState, Mark};
 use hourhand_store::{JobChange, JobRef, OperatorStore, QueueSelection};
@@ -21,10 +21,15 @@ pub(super) async fn ensure_can_start(
         return Ok(None);
     };
 
-    let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
-    if is_waiting && view.marks.has(Mark::Cancelling) {
+    if !view.state.is_finished() && view.marks.has(Mark::Cancelling) {
         return Err(ActionError::conflict(format!(
             "{id} was cancelled, and waits for a runner to check its receipt: change it once it has ended"
+        )));
+    }
+
+    if !view.state.is_finished() && view.marks.has(Mark::Dying) {
+        return Err(ActionError::conflict(format!(
+            "{id} has no attempt left, and waits for a runner to check its receipt: change it once it has ended"
         )));
     }
 
@@ -35,6 +40,7 @@ pub(super) async fn ensure_can_start(
         )));
     }
 
+    let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
     let due = match change {
         Some(JobChange::Reschedule(due)) => is_waiting.then_some(due),
         None if is_waiting => Some(DueTime::At(view.due_ms)),

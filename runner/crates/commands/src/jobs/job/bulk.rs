@@ -1,4 +1,4 @@
-//! `job cancel --all` and `job retry --all`: change all jobs of a filter, page by page, or show which would change.
+//! `job cancel`, `retry` and `delete` with `--all`: change all jobs of a filter, page by page, or show which would change.
 
 use hourhand_admin::operate::bulk::selection::{BulkCutoff, BulkSelection};
 use hourhand_admin::operate::bulk::{
@@ -11,7 +11,7 @@ use hourhand_store::{JobChange, Store};
 use hourhand_util::phrases::job_count;
 use serde::Serialize;
 
-use super::{CancelOrRetry, JobSelectionArgs};
+use super::{JobSelectionArgs, SelectionCommand};
 use crate::context::CommandContext;
 use crate::print::output::print_note;
 use crate::print::progress::ProgressReporter;
@@ -46,10 +46,10 @@ impl JobsChangedOut {
     }
 }
 
-/// Cancels or retries the jobs that match the filters when the command starts.
+/// Cancels, retries or deletes the jobs that match the filters when the command starts.
 pub(super) async fn run(
     context: &mut CommandContext,
-    command: CancelOrRetry,
+    command: SelectionCommand,
     args: &JobSelectionArgs,
 ) -> Result<ExitCode, ActionError> {
     if !args.all {
@@ -58,14 +58,19 @@ pub(super) async fn run(
              shows those jobs first",
         ));
     }
-    if command == CancelOrRetry::Retry && !args.filter.names_states() {
+    if command == SelectionCommand::Retry && !args.filter.names_states() {
         return Err(ActionError::usage(
             "expected --state with --all, such as --state dead: otherwise completed jobs would run again",
         ));
     }
+    if matches!(command, SelectionCommand::Delete(_)) && !args.filter.names_states() {
+        return Err(ActionError::usage(
+            "expected --state with --all, such as --state completed: otherwise waiting jobs would be deleted too",
+        ));
+    }
     args.filter.check()?;
 
-    let retention = hourhand_config::resolve_retention(&context.layers)?.finished;
+    let retention = hourhand_config::resolve_retention(&context.layers)?.for_cancels();
     let store = context.open_store()?;
     let query = args.filter.query(&*store).await?;
     let search = args.filter.search();
@@ -86,11 +91,12 @@ pub(super) async fn run(
 }
 
 /// The action of a command for the states that its filter names. Fails unless it applies to all of them.
-fn action_for_states(command: CancelOrRetry, states: &[JobState]) -> Result<BulkAction, String> {
+fn action_for_states(command: SelectionCommand, states: &[JobState]) -> Result<BulkAction, String> {
     let action = match (command, states) {
-        (CancelOrRetry::Cancel, _) => BulkAction::Cancel,
-        (CancelOrRetry::Retry, [JobState::Scheduled]) => BulkAction::RunNow,
-        (CancelOrRetry::Retry, _) => BulkAction::Retry,
+        (SelectionCommand::Cancel, _) => BulkAction::Cancel,
+        (SelectionCommand::Retry, [JobState::Scheduled]) => BulkAction::RunNow,
+        (SelectionCommand::Retry, _) => BulkAction::Retry,
+        (SelectionCommand::Delete(_), _) => BulkAction::Delete,
     };
 
     let applicable = action.applicable_states(states);
@@ -99,8 +105,9 @@ fn action_for_states(command: CancelOrRetry, states: &[JobState]) -> Result<Bulk
     }
 
     let expected = match command {
-        CancelOrRetry::Retry => "dead, cancelled or completed, or scheduled alone",
-        CancelOrRetry::Cancel => "scheduled, ready, blocked or running",
+        SelectionCommand::Retry => "dead, cancelled or completed, or scheduled alone",
+        SelectionCommand::Cancel => "scheduled, ready, blocked or running",
+        SelectionCommand::Delete(_) => "any state but running",
     };
     Err(format!("--state: expected {expected}"))
 }
@@ -205,8 +212,8 @@ fn print_answer(context: &mut CommandContext, answer: &JobsChangedOut, text: &st
 
 #[cfg(test)]
 mod tests {
-    use CancelOrRetry::{Cancel, Retry};
     use JobState::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
+    use SelectionCommand::{Cancel, Retry};
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! The filters that `job list`, `job cancel` and `job retry` share.
+//! The filters that `job list`, `job cancel`, `job retry` and `job delete` share.
 
 use std::str::FromStr;
 

@@ -8,6 +8,7 @@ use hourhand_core::outcome::capped;
 use hourhand_fleet::report::{
     ReleaseLoadProgress, ReportedKindVersion, ReportedReleaseProgress, RunnerReport,
 };
+use hourhand_fleet::retention_report::ReportedRetention;
 use hourhand_handlers::{HandlerStatus, HandlersSnapshot};
 use hourhand_store::BrokenModule;
 use hourhand_telemetry::status::NotReadyReason;
@@ -169,6 +170,7 @@ impl ServedHandlers {
             ..RunnerReport::default()
         };
 
+        let mut retention_by_kind = BTreeMap::new();
         for (kind, versions) in snapshot
             .kinds
             .iter()
@@ -179,7 +181,9 @@ impl ServedHandlers {
                 source: versions.source,
             };
             report.versions.insert(kind.clone(), serving);
+            retention_by_kind.insert(kind, self.retention.own_limits(&versions.stable));
         }
+        report.retention = ReportedRetention::new(retention_by_kind.into_values());
 
         let trials_by_module: BTreeMap<_, _> = snapshot
             .candidates()

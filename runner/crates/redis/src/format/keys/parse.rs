@@ -118,6 +118,8 @@ fn classify_unprefixed(rest: &str) -> Option<ParsedRedisKeyName> {
     let parts: Vec<&str> = rest.split(':').collect();
     Some(match parts[..] {
         [name] if SHARDING_KEYS.contains(&name) => ParsedRedisKeyName::Global("zset"),
+        // The migration has locked earlier programs out with it: see lua/maintain/migrate.lua.
+        ["dirt"] => ParsedRedisKeyName::Global("string"),
         [QUARANTINE] => ParsedRedisKeyName::Global("hash"),
         [QUARANTINE, ..] => ParsedRedisKeyName::Quarantined,
         ["once", _] => ParsedRedisKeyName::StoredReply,

@@ -11,6 +11,7 @@ use hourhand_store::history::{
 };
 
 use super::{parse_record, with_lasting_name};
+use crate::maintain::export::NEVER_MS;
 
 /// Stands in place of the marks in the lease of a job that is claimed only to get its key.
 const FOR_KEY: &str = "for_key";
@@ -204,6 +205,8 @@ impl ParsedJobHistory<'_> {
             max_attempts: self.max_attempts,
             crashes: self.crashes,
             due_ms: self.due_ms,
+            kept_until_ms: (self.state.is_some() && self.expire_ms < NEVER_MS)
+                .then_some(self.expire_ms),
             settled: self.last_settled_lease(),
             result: Bytes::copy_from_slice(self.result),
             marks: self.marks.clone(),

@@ -426,6 +426,8 @@ fn is_valid_field(hash: &str, field: &str, value: &str) -> bool {
             !is_counter || is_number(value)
         }
         ("sizes", Some((_, "age"))) => value == "m" || value == "-1" || is_number(value),
+        // With any other value, a prune reads the index again.
+        ("sizes", Some((_, "dated"))) => true,
         _ => is_number(value),
     }
 }

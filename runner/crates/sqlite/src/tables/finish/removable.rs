@@ -37,7 +37,6 @@ pub(crate) struct RemovableJob {
     pub(super) bytes: u64,
     pub(super) due_ms: u64,
     pub(super) ended_ms: u64,
-    pub(super) expire_ms: Option<u64>,
     pub(super) forget_ms: u64,
 }
 
@@ -57,7 +56,6 @@ impl RemovableJob {
             bytes: end.bytes,
             due_ms: past.due_ms,
             ended_ms: end.ended_ms,
-            expire_ms: end.expire_ms,
             forget_ms: end.forget_ms,
         })
     }
@@ -85,7 +83,7 @@ pub(super) fn will_be_spared(tx: &Tx<'_>, record: u64, lane: i64) -> Result<bool
     Ok(will_hold_key && blocks_others(tx, record)?)
 }
 
-const SELECT_REMOVABLE: &str = "SELECT record, lane, lanes.queue, state, bytes, due_ms, expire_ms, forget_ms, \
+const SELECT_REMOVABLE: &str = "SELECT record, lane, lanes.queue, state, bytes, due_ms, forget_ms, \
      (SELECT id FROM jobs WHERE jobs.record = past.record AND given = 1), ended_ms";
 
 fn read_removable_job(row: &rusqlite::Row<'_>) -> rusqlite::Result<RemovableJob> {
@@ -98,10 +96,9 @@ fn read_removable_job(row: &rusqlite::Row<'_>) -> rusqlite::Result<RemovableJob>
         state: row.get(3)?,
         bytes: row.get(4)?,
         due_ms: row.get(5)?,
-        expire_ms: row.get(6)?,
-        forget_ms: row.get(7)?,
-        given_id: row.get(8)?,
-        ended_ms: row.get(9)?,
+        forget_ms: row.get(6)?,
+        given_id: row.get(7)?,
+        ended_ms: row.get(8)?,
     })
 }
 

@@ -70,7 +70,7 @@ pub(crate) async fn logs(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
 }
 
 pub(crate) async fn cancel(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
-    let retention = call.api.retention.finished;
+    let retention = call.api.retention.for_cancels();
     apply_change(call, JobChange::Cancel(retention)).await
 }
 

@@ -145,7 +145,7 @@ async fn unquote_unchanged_payload(
 pub(crate) async fn remove(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let name = requested_schedule(&call).await?;
     let source = call.caller()?.source();
-    let retention = call.api.retention.finished;
+    let retention = call.api.retention.for_cancels();
     let guard = bounds_guard(call.caller()?, &name);
 
     schedules::remove(&*call.store()?.store, &name, &source, retention, &guard).await?;

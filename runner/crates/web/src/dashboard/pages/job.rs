@@ -377,7 +377,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
 
     let change = match request.field("action").unwrap_or_default() {
         "retry" => JobChange::Requeue,
-        "cancel" => JobChange::Cancel(request.dashboard.api.retention.finished),
+        "cancel" => JobChange::Cancel(request.dashboard.api.retention.for_cancels()),
         "delete" => JobChange::Delete,
         "run-now" => return run_now(&request, &backend, &job_ref, &view).await,
         "reschedule" => return reschedule_from_form(&request, &job_ref).await,

@@ -318,7 +318,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
             schedules::set_paused(store, &name, action == "pause", &guard).await?
         }
         "remove" => {
-            let retention = request.dashboard.api.retention.finished;
+            let retention = request.dashboard.api.retention.for_cancels();
             schedules::remove(store, &name, &request.caller().source(), retention, &guard).await?;
         }
         other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
