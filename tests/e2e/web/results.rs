@@ -57,10 +57,12 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
         "{done}"
     );
     let path = format!("/v1/jobs/{}", done["id"].as_str().expect("an id"));
-    let shown = local.get(&path).json();
+    // The result is the shown job without its CPU usage.
+    let mut shown = local.get(&path).json();
     for key in ["cpu_ms", "core_wait_ms"] {
-        assert!(shown[key].is_number(), "{key}");
-        assert_eq!(shown["history"][1][key], shown[key]);
+        let of_last_attempt = shown[key].take();
+        assert!(of_last_attempt.is_number(), "{key}");
+        assert_eq!(shown["history"][1][key].take(), of_last_attempt);
     }
     assert_eq!(reader.get(&format!("{path}/result")).json(), shown);
     let statuses = [&shop, &old, &other].map(|api| api.get(&format!("{path}/result")).status);

@@ -167,6 +167,11 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
 
     let other_id = id(&format!("y~{}", old.lease.record));
     assert_eq!(store.find(None, &other_id).await, Ok(vec![]));
+    let other_job = [job_ref("a", other_id.as_str())];
+    assert_eq!(
+        store.change(&other_job, JobChange::Delete, "").await,
+        Ok(vec![JobChangeOutcome::NotFound])
+    );
 
     // Verbs reach the named job, and never the newer one.
     assert_eq!(

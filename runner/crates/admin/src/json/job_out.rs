@@ -77,9 +77,10 @@ pub struct JobOut<'a> {
     lateness_ms: Option<f64>,
     /// The duration of the last attempt; `null` while an attempt runs.
     duration_ms: Option<f64>,
-    /// The CPU time of the last attempt, if its runner has measured it.
+    /// The CPU time of the last attempt, if its runner has measured it. Show the single job to get it: other answers have
+    /// `null`.
     cpu_ms: Option<f64>,
-    /// How long the last attempt waited for a core.
+    /// How long the last attempt waited for a core. It is `null` like `cpu_ms`.
     core_wait_ms: Option<f64>,
     /// The runner of the last attempt.
     runner: Option<&'a str>,
@@ -227,8 +228,8 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             kept_until: view.kept_until_ms.map(rfc3339),
             lateness_ms: view.lateness_us.map(micros_to_millis),
             duration_ms: duration_us(view).map(micros_to_millis),
-            cpu_ms: view.cpu.map(|usage| micros_to_millis(usage.cpu_us)),
-            core_wait_ms: view.cpu.map(|usage| micros_to_millis(usage.core_wait_us)),
+            cpu_ms: None,
+            core_wait_ms: None,
             runner: view.runner.as_deref(),
             handler: view.handler.as_deref(),
             error: view.error.as_ref().map(JobFailureOut::from),
@@ -264,6 +265,19 @@ impl<'a> JobOut<'a> {
             steps: Some(steps),
             ..self
         }
+    }
+
+    /// Adds the CPU usage of the attempts. `view` is the job from which this JSON was made.
+    #[must_use]
+    pub fn with_cpu_usage(mut self, view: &JobView) -> Self {
+        self.cpu_ms = view.cpu.map(|usage| micros_to_millis(usage.cpu_us));
+        self.core_wait_ms = view.cpu.map(|usage| micros_to_millis(usage.core_wait_us));
+
+        for (out, event) in self.history.iter_mut().zip(&view.history) {
+            out.cpu_ms = event.cpu.map(|usage| micros_to_millis(usage.cpu_us));
+            out.core_wait_ms = event.cpu.map(|usage| micros_to_millis(usage.core_wait_us));
+        }
+        self
     }
 
     /// Without payload and result, for readers who may not see them.
@@ -316,8 +330,8 @@ impl<'a> From<&'a HistoryEvent> for JobHistoryEventOut<'a> {
             handler: event.handler.as_deref(),
             reason: event.reason,
             message: event.message.as_deref(),
-            cpu_ms: event.cpu.map(|usage| micros_to_millis(usage.cpu_us)),
-            core_wait_ms: event.cpu.map(|usage| micros_to_millis(usage.core_wait_us)),
+            cpu_ms: None,
+            core_wait_ms: None,
         }
     }
 }

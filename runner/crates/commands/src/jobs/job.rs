@@ -264,7 +264,8 @@ async fn show_job(
     if context.out.is_json() {
         let json = JobOut::from(&view)
             .with_wait_reasons(&waits)
-            .with_steps(&steps);
+            .with_steps(&steps)
+            .with_cpu_usage(&view);
         context.out.json_line(&json);
     } else {
         show::print_job_details(&mut context.out, &view, &waits, &steps, now_ms);

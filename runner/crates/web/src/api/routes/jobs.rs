@@ -45,7 +45,8 @@ async fn answer_with_job(
 
     let out = job_json(&view, caller)
         .with_wait_reasons(&waits)
-        .with_steps(&steps);
+        .with_steps(&steps)
+        .with_cpu_usage(&view);
     BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
