@@ -92,11 +92,11 @@ pub async fn a_longer_age_saves_all_stored_jobs_however_many_are_past_their_date
     fixture: B,
 ) {
     let store = fixture.store();
-    end(store, "served", 2_100, dead(), age(1)).await;
-    end(store, "served", 5, completed(b""), age(1)).await;
+    end(store, "served", 2_100, completed(b""), age(1)).await;
+    end(store, "served", 5, dead(), age(1)).await;
 
     prune_with(store, age(HOUR_MS)).await;
-    let in_an_hour = dates(store, JobState::Completed).await;
+    let in_an_hour = dates(store, JobState::Dead).await;
     assert_eq!(in_an_hour.iter().flatten().count(), 5);
 
     // A runner that doesn't serve the kind goes by the new dates.
@@ -104,7 +104,7 @@ pub async fn a_longer_age_saves_all_stored_jobs_however_many_are_past_their_date
     assert_eq!(pruned.expect("pruned").jobs, 0);
 
     prune_with(store, KEEP).await;
-    assert_eq!(dates(store, JobState::Dead).await, [None; 2_100]);
+    assert_eq!(dates(store, JobState::Completed).await, [None; 2_100]);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
