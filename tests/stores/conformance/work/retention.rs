@@ -291,7 +291,8 @@ pub async fn prune_leaves_other_namespaces_alone<B: Fixture>(fixture: B) {
         age_ms: Some(300),
         ..KEEP
     };
-    for store in [store as &dyn Store, &other] {
+    // The other namespace's job expires first.
+    for store in [&other as &dyn Store, store] {
         finish_all(store, &[job_with_id("a", "x")], completed(b""), retention).await;
     }
     let pruned = loop {
