@@ -40,7 +40,11 @@ end
 local function lock_out_connected_programs()
   local old_key = string.sub(KEY.seq, 1, -#'seq' - 1) .. 'dirt'
   if redis.call('TYPE', old_key).ok == 'zset' then
-    redis.call('RENAME', old_key, KEY.malformed)
+    local entries = redis.call('ZRANGE', old_key, 0, -1, 'WITHSCORES')
+    for i = 1, #entries, 2 do
+      redis.call('ZADD', KEY.malformed, entries[i + 1], entries[i])
+    end
+    redis.call('ZREMRANGEBYRANK', old_key, 0, -1)
   end
   redis.call('SET', old_key, LAYOUT, 'NX')
 end

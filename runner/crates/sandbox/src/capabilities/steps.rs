@@ -125,8 +125,9 @@ async fn begin_step(
     }
 
     let admitted = found.map(drop);
+    // A step catches no mismatch. A stopped run is refused each step, and only shows which one is next.
     if let Some(new) = &mut cursor.new_step {
-        new.catches_failure = catches;
+        new.catches_failure = catches && (admitted.is_ok() || cursor.run.has_expired);
     }
     admitted?;
 
@@ -460,7 +461,6 @@ impl AttemptCapabilityData {
             StepEndTrap::Completed => Ok(Vec::new()),
             StepEndTrap::Failed(failure) | StepEndTrap::Mismatch(failure) => Err(failure),
             StepEndTrap::Refused(reason) => {
-                // A stopped run is refused each step, and only shows which one is next.
                 if let Some(new_step) = &mut new_step
                     && !has_expired
                 {
