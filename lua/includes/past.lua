@@ -2,7 +2,7 @@
 --- @include clock
 --- @include marks
 
--- A history keeps so many of its first events, and of its last.
+-- How many of its first and last events a history keeps.
 local EVENTS_FIRST, EVENTS_LAST = 10, 40
 
 local function past_parse(text)

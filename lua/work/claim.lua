@@ -22,7 +22,7 @@
 -- their weights, and the lanes of a kind share equally. A slot that is held counts as a turn. Records end at bytes_max in
 -- all; a larger one travels alone (rule 6).
 --
--- Damaged entries leave the index. Those without a valid name or due time go to the dirt; those without a record of
+-- Damaged entries leave the index. Those without a valid name or due time go to `malformed`; those without a record of
 -- this lane go to the orphans. An index with foreign data is skipped, so that it stops no other lane.
 --- @include globals
 --- @include arguments

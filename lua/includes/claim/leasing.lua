@@ -5,7 +5,7 @@
 --- @include claim/postponing
 
 -- Returns the record ids of the first entries whose records fit into `bytes_max`, and those entries.
--- Malformed entries go to the dirt.
+-- Malformed entries go to KEY.malformed.
 local function records_that_fit(entries, indexes, bytes_max)
   local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
   local bounded = #entries * record_max > bytes_max

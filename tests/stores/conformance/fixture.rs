@@ -448,7 +448,7 @@ pub fn forged(lease: &Lease) -> Lease {
     }
 }
 
-/// A settlement of a runner that has learnt whether the job may have a receipt that nobody has looked for.
+/// A settlement that sets or clears the mark `unconfirmed`.
 pub fn with_doubt(claimed: &ClaimedJob, outcome: Outcome, is_unconfirmed: bool) -> Settlement {
     let mut settlement = settlement(claimed, outcome);
     settlement.marks.set(Mark::Unconfirmed, is_unconfirmed);

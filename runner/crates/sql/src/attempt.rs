@@ -46,7 +46,7 @@ pub trait JobWithReceipt: Send + Sync {
     /// Whether the job had completed with this outcome before this attempt. Then an operator wants it to run again.
     fn has_completed_with(&self, outcome: &[u8]) -> bool;
 
-    /// Records whether the job may have a receipt that nobody has looked for.
+    /// Records whether the job may have committed, so that its receipt must be checked.
     fn set_unconfirmed(&self, is_unconfirmed: bool);
 }
 

@@ -71,7 +71,7 @@ pub(crate) async fn run_in_slot(JobWithExecutor { executor, job }: JobWithExecut
     executor.outcomes.send(settlement, Some(job));
 }
 
-/// The rules that hold for every outcome, whoever has decided it.
+/// Applies the rules for all outcomes, from a handler or from a start check.
 fn apply_final_rules(executor: &JobExecutor, job: &ActiveJob, settlement: &mut Settlement) {
     charge_attempt_if_sent(executor, job, settlement);
     deadline::cap_delay_at_expiry(job, settlement);

@@ -137,7 +137,7 @@ pub struct QueueCounts {
     pub completed_total: u64,
     /// Attempts ever failed.
     pub failed_total: u64,
-    /// Dead letters ever removed by a limit in number or bytes, before they expired.
+    /// Dead letters that retention has ever removed.
     pub dead_dropped_total: u64,
 }
 
