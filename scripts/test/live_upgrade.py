@@ -3,7 +3,7 @@
 
 All old runners stop before the first new one starts. Every job and step inserts a row into a table of PostgreSQL that
 has no unique key, and the row names the version of its runner. The handlers, the tables and the receiver stay those of
-the old release.
+the old release. The test prints for how long no job started, and for how long no enqueue succeeded.
 A failed test keeps its directory, with the logs.
 """
 
@@ -19,7 +19,9 @@ from collections import Counter
 from collections.abc import Callable, Collection, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
+from datetime import datetime
 from http.client import HTTPConnection, HTTPException
+from itertools import pairwise
 from pathlib import Path
 from threading import Event, Lock
 from typing import Any
@@ -35,6 +37,9 @@ FIXTURES = ROOT / "tests/released" / RELEASE
 RUNNERS = ["a", "b", "c"]
 # The column `job` of a write begins with its sort of work.
 SORTS = ["cli", "api", "outbox", "rescheduled", "ordered", "webhook", "autocommit", "run", "child"]
+LOAD_KINDS = ["credit", "autocommit", "saga", "app.label", "app.repeat"]
+PROBE_JOB = {"kind": "noop", "delay": "30d"}
+PROBE_PAUSE_S = 0.1
 ROUND_PAUSE_S = 0.3
 WAKE_AFTER_ROUNDS = 6
 # Only ends a test that hangs.
@@ -86,7 +91,9 @@ class Fleet:
         self.binaries = binaries
         self.directory = directory
         self.stack = stack
-        self.redis = stack.enter_context(Redis(directory / "redis", {"auto-aof-rewrite-percentage": "100"}))
+        # By default, Redis waits five seconds for more replicas before it sends a backup.
+        redis_settings = {"auto-aof-rewrite-percentage": "100", "repl-diskless-sync-delay": "0"}
+        self.redis = stack.enter_context(Redis(directory / "redis", redis_settings))
         self.shop = stack.enter_context(Postgres())
         self.secret = "whsec_" + base64.b64encode(os.urandom(32)).decode()
         self.receiver_ports = {version: free_port() for version in binaries}
@@ -95,6 +102,7 @@ class Fleet:
         # The installed version, for runners and commands. It doesn't change while a command runs.
         self.version = "old"
         self.version_lock = Lock()
+        self.step_durations_s: dict[str, float] = {}
 
     def install(self) -> None:
         self.shop.renew((FIXTURES / "tables/postgres.sql").read_text(), TABLES)
@@ -103,6 +111,7 @@ class Fleet:
         handlers = self.directory / "handlers"
         handlers.mkdir()
         shutil.copy(self.binaries["old"].parent / "guests/saga.wasm", handlers)
+        shutil.copy(self.binaries["old"].parent / "guests/noop.wasm", handlers)
         for name, text in HANDLER_FILES.items():
             (handlers / name).write_text(text)
 
@@ -130,40 +139,69 @@ class Fleet:
             receiver = self.stack.enter_context(Process(command, log, ROOT / "scripts/test", env))
             receiver.wait_for(f"127.0.0.1:{port}", PATIENCE_S)
 
+    def start_runners(self) -> None:
+        for name in RUNNERS:
+            self.start_runner(name)
+
+        expected = {f"{name}-{self.version}" for name in RUNNERS}
+        self.wait_until(f"the {self.version} runners are live", lambda: expected - self.live_runners())
+
     def start_runner(self, name: str) -> None:
         version = self.version
         port = free_port()
         # A lease that expires on a busy machine would rightly repeat a job without a receipt.
         flags = ["--name", f"{name}-{version}", "--http", f"127.0.0.1:{port}", "--lease", "1m"]
-        command = [str(self.binaries[version]), "run", *flags]
+        retention = ["--completed-count", "none", "--completed-bytes", "none"]
+        command = [str(self.binaries[version]), "run", *flags, *retention]
         log = self.directory / f"runner-{name}-{version}.log"
         runner = Process(command, log, self.directory, self.environment(version, name))
         self.runners[name] = self.stack.enter_context(runner)
-
-        self.wait_until(f"runner {name} is live and {version}", lambda: {f"{name}-{version}"} - self.live_runners())
         self.api_ports[name] = port
 
-    def stop_runner(self, name: str) -> None:
-        del self.api_ports[name]
-        runner = self.runners.pop(name)
-        runner.end(PATIENCE_S)
-        expect_equal(f"exit code of runner {name}", runner.child.returncode, 0)
+    def stop_runners(self) -> None:
+        for runner in self.runners.values():
+            runner.child.terminate()
+
+        for name in RUNNERS:
+            runner = self.runners.pop(name)
+            expect_equal(f"exit code of runner {name}", runner.child.wait(PATIENCE_S), 0)
+            del self.api_ports[name]
+
+    def back_up(self) -> None:
+        run(["redis-cli", "-u", self.redis.url, "--rdb", "backup.rdb"], self.directory)
 
     def install_new_version(self) -> None:
         with self.version_lock:
             self.version = "new"
-            run([str(self.binaries["new"]), "store", "migrate"], self.directory, self.environment("new", "operator"))
+            with self.timed("store migrate"):
+                self.run_installed("store", "migrate")
+
+    @contextmanager
+    def timed(self, step: str) -> Generator[None, None, None]:
+        start = time.monotonic()
+        yield
+        self.step_durations_s[step] = time.monotonic() - start
 
     def live_runners(self) -> set[str]:
         return {runner["runner"] for runner in self.command("runner", "list")["items"] if runner["live"]}
 
     def command(self, *arguments: str) -> Json:
         with self.version_lock:
-            command = [str(self.binaries[self.version]), *arguments, "--json"]
-            return json.loads(run(command, self.directory, self.environment(self.version, "operator")))
+            return self.run_installed(*arguments)
+
+    def run_installed(self, *arguments: str) -> Json:
+        """Doesn't wait for the migration, so the command fails during it."""
+        version = self.version
+        command = [str(self.binaries[version]), *arguments, "--json"]
+        return json.loads(run(command, self.directory, self.environment(version, "operator")))
+
+    def load_jobs(self, *filters: str) -> list[Json]:
+        """The jobs of the load, without the backlog and the probes."""
+        pages = [self.command("job", "list", "--kind", kind, "--limit", "100000", *filters) for kind in LOAD_KINDS]
+        return [job for page in pages for job in page["items"]]
 
     def job_ids(self, states: str) -> list[str]:
-        return [job["id"] for job in self.command("job", "list", "--state", states)["items"]]
+        return [job["id"] for job in self.load_jobs("--state", states)]
 
     def rows(self, query: str) -> list[str]:
         return self.shop.ask(query).splitlines()
@@ -276,10 +314,13 @@ class Load:
     def send_by_api(self, job: Json) -> None:
         """Repeats the request until a runner accepts it, because no runner is up during the upgrade."""
         give_up = time.monotonic() + PATIENCE_S
-        while not any(self.is_accepted(job, port) for port in list(self.fleet.api_ports.values())):
+        while not self.try_api(job):
             if time.monotonic() > give_up:
                 raise Failure(f"no runner accepted {job}")
             time.sleep(ROUND_PAUSE_S)
+
+    def try_api(self, job: Json) -> bool:
+        return any(self.is_accepted(job, port) for port in list(self.fleet.api_ports.values()))
 
     def is_accepted(self, job: Json, port: int) -> bool:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
@@ -292,6 +333,89 @@ class Load:
     def send_by_outbox(self, *rows: tuple[str, Json]) -> None:
         values = ", ".join(f"('{action}', '{json.dumps(job)}')" for action, job in rows)
         self.fleet.shop.ask(f"insert into hourhand_outbox (action, job) values {values}")
+
+
+class Probes:
+    """Enqueues in each way from its own thread, so that one way's outage doesn't delay the others."""
+
+    def __init__(self, fleet: Fleet, load: Load) -> None:
+        self.fleet = fleet
+        self.load = load
+        self.senders = {"the CLI": self.try_cli, "the API": self.try_api, "the outbox table": self.try_outbox}
+        self.success_times: dict[str, list[float]] = {way: [] for way in self.senders}
+
+    @contextmanager
+    def running(self) -> Generator[None, None, None]:
+        stop = Event()
+        with ThreadPoolExecutor() as threads:
+            probes = [threads.submit(self.repeat, way, stop) for way in self.senders]
+            try:
+                self.wait_for_successes()
+                yield
+                self.wait_for_successes()
+            finally:
+                stop.set()
+                for probe in probes:
+                    probe.result()
+
+    def repeat(self, way: str, stop: Event) -> None:
+        while not stop.wait(PROBE_PAUSE_S):
+            if self.senders[way]():
+                self.success_times[way].append(time.monotonic())
+
+    def wait_for_successes(self) -> None:
+        start = time.monotonic()
+
+        def ways_without_success() -> list[str]:
+            return [way for way, times in self.success_times.items() if not times or times[-1] < start]
+
+        self.fleet.wait_until("each way to enqueue works", ways_without_success)
+
+    def try_cli(self) -> bool:
+        try:
+            self.fleet.run_installed("enqueue", PROBE_JOB["kind"], "--delay", PROBE_JOB["delay"])
+        except Failure:
+            return False
+        return True
+
+    def try_api(self) -> bool:
+        return self.load.try_api(PROBE_JOB)
+
+    def try_outbox(self) -> bool:
+        """These jobs are due at once, so the runners have work until they stop, and as soon as they start."""
+        number = len(self.success_times["the outbox table"])
+        self.load.send_by_outbox(("enqueue", self.load.sql_job(f"probe-{number}")))
+        return True
+
+
+class Backlog:
+    """Waiting and finished jobs that the old version stores before the load starts."""
+
+    def __init__(self, fleet: Fleet, waiting: int, finished: int) -> None:
+        self.fleet = fleet
+        self.waiting = waiting
+        self.finished = finished
+
+    def write(self) -> None:
+        print(f"writing a backlog of {self.waiting} waiting and {self.finished} finished jobs", flush=True)
+        self.enqueue(self.finished, {"kind": "noop", "queue": "backlog"})
+        self.enqueue(self.waiting, {"kind": "noop", "queue": "backlog", "delay": "30d"})
+        self.fleet.wait_until("the due jobs of the backlog have finished", self.unfinished_states)
+
+    def enqueue(self, count: int, job: Json) -> None:
+        with (self.fleet.directory / "backlog.ndjson").open("w") as file:
+            for number in range(count):
+                print(json.dumps(job | {"payload": {"n": number, "text": "backlog"}}), file=file)
+        self.fleet.command("enqueue", "--ndjson", "backlog.ndjson")
+
+    def unfinished_states(self) -> list[str]:
+        counts = self.fleet.command("queue", "show", "backlog")
+        return [state for state in ("ready", "running") if counts[state]]
+
+    def check(self) -> None:
+        counts = self.fleet.command("queue", "show", "backlog")
+        expect_equal("waiting jobs of the backlog", counts["scheduled"], self.waiting)
+        expect_equal("finished jobs of the backlog", counts["completed"], self.finished)
 
 
 def event(number: int, name: str) -> Json:
@@ -316,17 +440,14 @@ def wait_for_work(fleet: Fleet, load: Load) -> None:
     fleet.wait_until(f"{fleet.version} runners have done each sort of work", missing_work)
 
 
-def upgrade(fleet: Fleet, load: Load) -> None:
-    wait_for_work(fleet, load)
-    for name in RUNNERS:
-        fleet.stop_runner(name)
-    run(["redis-cli", "-u", fleet.redis.url, "--rdb", "backup.rdb"], fleet.directory)
+def upgrade(fleet: Fleet) -> None:
+    with fleet.timed("stopping the runners"):
+        fleet.stop_runners()
+    with fleet.timed("the backup"):
+        fleet.back_up()
 
     fleet.install_new_version()
-    for name in RUNNERS:
-        fleet.start_runner(name)
-    fleet.command("doctor", "--smoke")
-    wait_for_work(fleet, load)
+    fleet.start_runners()
 
 
 def finish_jobs(fleet: Fleet, load: Load) -> None:
@@ -355,10 +476,34 @@ def check_results(fleet: Fleet, load: Load) -> None:
     expect_equal("the doctor's problems", fleet.command("doctor", "--smoke")["problems"], [])
 
 
+def time_without_starts_s(fleet: Fleet) -> float:
+    """From the last start of a job on an old runner to the first on a new one, by the jobs' histories."""
+    starts: dict[str, list[datetime]] = {"old": [], "new": []}
+    for job in fleet.load_jobs():
+        for entry in job["history"]:
+            if entry["event"] == "started":
+                version = entry["runner"].rpartition("-")[2]
+                starts[version].append(datetime.fromisoformat(entry["at"]))
+
+    return (min(starts["new"]) - max(starts["old"])).total_seconds()
+
+
+def print_durations(fleet: Fleet, probes: Probes) -> None:
+    for step, duration_s in fleet.step_durations_s.items():
+        print(f"{step} took {duration_s:.2f} s")
+
+    print(f"no job started for {time_without_starts_s(fleet):.2f} s")
+    for way, times in probes.success_times.items():
+        longest_gap_s = max(later - earlier for earlier, later in pairwise(times))
+        print(f"no enqueue through {way} succeeded for {longest_gap_s:.2f} s")
+    print(f"The gaps of jobs and the API include the backup. Each probe pauses {PROBE_PAUSE_S} s between enqueues.")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("old_binary", type=Path, help="with the directory `guests` of its release beside it")
     parser.add_argument("new_binary", type=Path)
+    parser.add_argument("--backlog", type=int, default=1_000_000, help="waiting jobs; a tenth as many have finished")
     arguments = parser.parse_args()
     binaries = {"old": arguments.old_binary.resolve(), "new": arguments.new_binary.resolve()}
     directory = Path(tempfile.mkdtemp(prefix="hourhand-live-upgrade-"))
@@ -368,14 +513,25 @@ def main() -> None:
             fleet = Fleet(binaries, directory, stack)
             fleet.install()
             fleet.start_receivers()
-            for name in RUNNERS:
-                fleet.start_runner(name)
+            fleet.start_runners()
+
+            backlog = Backlog(fleet, waiting=arguments.backlog, finished=arguments.backlog // 10)
+            backlog.write()
+            backlog.check()
 
             load = Load(fleet)
+            probes = Probes(fleet, load)
             with load.running():
-                upgrade(fleet, load)
+                wait_for_work(fleet, load)
+                with probes.running():
+                    upgrade(fleet)
+                    wait_for_work(fleet, load)
+                fleet.command("doctor", "--smoke")
+
             finish_jobs(fleet, load)
             check_results(fleet, load)
+            backlog.check()
+            print_durations(fleet, probes)
     except Failure as failure:
         sys.exit(f"error: {failure}\nThe logs are in {directory}")
 
