@@ -143,9 +143,11 @@ crates: setup ## try each crate of the table on the page about Rust, and hourhan
 newest-servers: setup ## the suite of the stores on the newest Redis and the newest Valkey of conda-forge; needs micromamba
 	@scripts/test/newest-servers.sh
 
-live-upgrade: setup ## a fleet of the last release, stopped and upgraded under load: BEFORE=its binary, beside its directory guests (two minutes after the builds)
+live-upgrade: setup ## a fleet of the last release, stopped and upgraded under load, and random stores, migrated with kills: BEFORE=its binary, beside its directory guests; BACKLOG=20000 SEED=7 (five minutes after the builds)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
-	@before=$$(scripts/bench/earlier.sh "$(or $(BEFORE),release)") && scripts/test/live_upgrade.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)"
+	@before=$$(scripts/bench/earlier.sh "$(or $(BEFORE),release)") && after="$(or $(HOURHAND_BIN),target/release/hourhand)" && \
+		scripts/test/live_upgrade.py "$$before" "$$after" $(if $(BACKLOG),--backlog $(BACKLOG)) && \
+		scripts/test/random_upgrade.py "$$before" "$$after" $(if $(SEED),--seed $(SEED))
 
 service: setup guests ## the package under the real systemd, by the manual's commands, and the image's last stage; needs root: BEFORE as above (five minutes after the builds)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
