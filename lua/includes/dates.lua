@@ -61,7 +61,7 @@ local function set_dates(lane, state, age, most, drop)
     local member, ended = page[i], page[i + 1]
     local entry = done_parse(member)
     local date = entry and date_in_force(entry, tonumber(ended), state, age)
-    if entry and date ~= entry.expire and is_current(entry) then
+    if entry and date ~= entry.expire then
       if date <= NOW_MS and state ~= 'd' then
         drop(lane, state, member, entry)
       else

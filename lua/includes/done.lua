@@ -26,20 +26,6 @@ local function done_parse(member)
   return { rid = rid, bytes = tonumber(bytes), expire = tonumber(expire), due = due, forget = forget, id = id or '' }
 end
 
--- The lane whose index has a finished job. The first programs of this layout list it under the queue alone, whatever
--- its kind.
-local function done_lane(lane, state, member)
-  local namesake = lane.namesake
-  return namesake and redis.call('ZSCORE', namesake[DONE[state]], member) and namesake or lane
-end
-
--- Whether an entry of a finished index still belongs to its job. When one of those programs requeues a job, it leaves
--- the entry in the index of the job's kind.
-local function is_current(entry)
-  local bytes, expire = string.match(redis.call('HGET', KEY.past, entry.rid) or '', '^%a %d+ %d+ %d+ %d+ %d+ (%d+) (%d+) ')
-  return tonumber(bytes) == entry.bytes and tonumber(expire) == entry.expire
-end
-
 -- What a finished job counts in the bytes of retention, and how much of that is logs and journals.
 local function job_bytes(job, past)
   local PAST_COST = 128
@@ -70,9 +56,6 @@ end
 local function drop_done(lane, state, member, entry)
   zrem(lane[DONE[state]], member)
   hincr(KEY.sizes, lane.done .. ':' .. state, -entry.bytes)
-  if lane.kind ~= lane.queue and not is_current(entry) then
-    return 0
-  end
   hdel(KEY.jobs, entry.rid)
   hdel(KEY.past, entry.rid)
   drop_logs(entry.rid)

@@ -8,7 +8,7 @@ local function has_died(job, lane, until_ms)
     return false
   end
   local member = done_member(job.past, job.rid, job.id)
-  local ended = redis.call('ZSCORE', done_lane(lane, 'd', member)[DONE.d], member)
+  local ended = redis.call('ZSCORE', lane[DONE.d], member)
   return ended and tonumber(ended) <= until_ms
 end
 
@@ -16,13 +16,12 @@ end
 local function count_again(job, lane)
   local past = job.past
   local member, bytes = done_member(past, job.rid, job.id), past.bytes
-  local listed = done_lane(lane, job.letter, member)
-  local index = listed[DONE[job.letter]]
+  local index = lane[DONE[job.letter]]
   local ended = redis.call('ZSCORE', index, member)
   if ended then
     past.bytes = job_bytes(job, past)
     zrem(index, member)
     zadd(index, ended, done_member(past, job.rid, job.id))
-    hincr(KEY.sizes, listed.done .. ':' .. job.letter, past.bytes - bytes)
+    hincr(KEY.sizes, lane.done .. ':' .. job.letter, past.bytes - bytes)
   end
 end

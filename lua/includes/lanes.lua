@@ -2,8 +2,7 @@
 -- due high, normal, low, suspects; done completed, cancelled, dead.
 --
 -- `done` is the name of the finished indexes and their counters: the queue alone if the kind has the same name,
--- otherwise both. `namesake` is the lane of that queue whose kind has the queue's name, if it is among them. `twin` is
--- the other lane of the same kind, if that is: the one for keys, or the ordinary one.
+-- otherwise both. `twin` is the other lane of the same kind, if it is among them: the one for keys, or the ordinary one.
 local function done_name(queue, kind)
   return kind == queue and queue or queue .. ':' .. kind
 end
@@ -25,9 +24,6 @@ local function lanes_read(arguments)
       if lane.twin then
         lane.twin.twin = lane
       end
-    end
-    if lane.kind ~= lane.queue then
-      lane.namesake = by_name[lane.queue .. ':' .. lane.queue]
     end
   end
   return lanes, by_name

@@ -41,9 +41,8 @@ local function requeue(job, lane, message)
     zrem(lane[job.part], job.member)
   else
     local member = done_member(past, job.rid, job.id)
-    local listed = done_lane(lane, job.letter, member)
-    zrem(listed[DONE[job.letter]], member)
-    hincr(KEY.sizes, listed.done .. ':' .. job.letter, -past.bytes)
+    zrem(lane[DONE[job.letter]], member)
+    hincr(KEY.sizes, lane.done .. ':' .. job.letter, -past.bytes)
   end
   rejoining[#rejoining + 1] = DONE[job.letter] and meta_value(meta_in(job.options), 'hourhand.batch') and job or nil
   completions[job.rid] = completion_of(job)
@@ -53,7 +52,8 @@ local function requeue(job, lane, message)
   past.bytes, past.expire, past.forget = 0, '0', '0'
   past_note(past, 'requeued', '', '', message)
   -- JobMarks::record_requeue in runner/crates/core/src/job/marks.rs has the same rule.
-  marks_apply(past.marks, 'retried,cancelling=0,dying=0,free_failures=0,may_have_run=0,may_have_run_again=0,rejections=0')
+  marks_apply(past.marks, 'retried,cancelled_by_copy=0,cancelling=0,dying=0')
+  marks_apply(past.marks, 'free_failures=0,may_have_run=0,may_have_run_again=0,rejections=0')
   past.marks.requeued_us = NOW_US
   local logs = logs_read(job.rid)
   logs.progress = ''

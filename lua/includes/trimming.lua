@@ -101,10 +101,6 @@ local function trim_finished(finished)
       local rid, size, rest = match(member, '^(%d+):(%d+):%d+(:?)')
       size = tonumber(size) or 0
       bytes, over, index.freed, index.gone = bytes - size, over - 1, index.freed + size, index.gone + 1
-      local entry = rid and (rest == ':' or lane.kind ~= lane.queue) and done_parse(member)
-      if entry and lane.kind ~= lane.queue and not is_current(entry) then
-        rid, rest = nil, nil
-      end
       if rid then
         jobs[#jobs + 1], pasts[#pasts + 1], rids[#rids + 1] = rid, rid, rid
         if state == 'd' then
@@ -112,6 +108,7 @@ local function trim_finished(finished)
         end
       end
       if rest == ':' then
+        local entry = done_parse(member)
         batch.ids = batch.ids + drop_id(lane.queue, entry.id, rid, state, entry.due or '0', entry.forget or '0')
       end
     end

@@ -48,7 +48,7 @@ local function place_of(job, lane)
     return lane[job.part], job.member, job.due
   end
   local member = done_member(job.past, job.rid, job.id)
-  return done_lane(lane, job.letter, member)[DONE[job.letter]], member, nil
+  return lane[DONE[job.letter]], member, nil
 end
 
 -- Stages a job's entry, unless it exists.
@@ -115,8 +115,7 @@ local function examine_entry(lane, part, member)
     entry_out(lane, part, member, score, KEY.orphans)
     return job_aside(job, 'bad-past', 'its history cannot be read')
   end
-  -- The first programs of this layout keep finished jobs of all kinds in the indexes of the queue's name.
-  local here = job.queue == lane.queue and (job.kind == lane.kind or (not waits and job.letter ~= 'w' and lane.kind == lane.queue))
+  local here = job.queue == lane.queue and job.kind == lane.kind
   local right, right_member, due = nil, nil, nil
   if here then
     right, right_member, due = place_of(job, lane)
@@ -200,11 +199,10 @@ local function examine_id(job, lane)
     return true
   end
   local _, member = place_of(job, lane)
-  local listed = job.letter == 'w' and lane or done_lane(lane, job.letter, member)
   local part = job.letter == 'w' and job.part or DONE[job.letter]
-  local score = redis.call('ZSCORE', listed[part], member)
+  local score = redis.call('ZSCORE', lane[part], member)
   if score then
-    entry_out(listed, part, member, score, KEY.orphans)
+    entry_out(lane, part, member, score, KEY.orphans)
   end
   job_aside(job, 'double-id', 'another job has the same id')
   return true

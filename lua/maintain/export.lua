@@ -39,7 +39,7 @@ local function ended(rid, lane)
   local job = lane and job_load(rid)
   local part = job and DONE[job.letter]
   local member = part and done_member(job.past, rid, job.id)
-  return part and redis.call('ZSCORE', done_lane(lane, job.letter, member)[part], member) or ''
+  return part and redis.call('ZSCORE', lane[part], member) or ''
 end
 
 -- m for a member of a batch, h for a dead letter that holds its ordering key, f for a job that goes first in its key.

@@ -45,9 +45,8 @@ local function make_way(job)
     zrem(lane[job.part], job.member)
   else
     local member = done_member(job.past, job.rid, job.id)
-    local listed = done_lane(lane, job.letter, member)
-    zrem(listed[DONE[job.letter]], member)
-    hincr(KEY.sizes, listed.done .. ':' .. job.letter, -job.past.bytes)
+    zrem(lane[DONE[job.letter]], member)
+    hincr(KEY.sizes, lane.done .. ':' .. job.letter, -job.past.bytes)
     -- A dead letter gives its key back.
     pending.taking[job.rid] = ''
   end

@@ -12,9 +12,12 @@
 --- @include limits
 --- @include metadata
 --- @include holders
+--- @include flush
+--- @include state
 
 local OUTBOX = KEYS[GLOBALS + 1]
-local MIGRATING, SCAN_COUNT, OUTBOX_COUNT = 'migrating:', 1000, 50
+local MIGRATING, SCAN_COUNT, RECORD_COUNT, OUTBOX_COUNT = 'migrating:', 1000, 200, 50
+local PREFIX = string.sub(KEY.seq, 1, -#'seq' - 1)
 local steps = {}
 
 local sequence = redis.call('GET', KEY.seq) or ''
@@ -38,7 +41,7 @@ end
 -- Older programs check the layout only when they connect. But before their scripts change a job, they check the type of
 -- the key in which they kept malformed entries.
 local function lock_out_connected_programs()
-  local old_key = string.sub(KEY.seq, 1, -#'seq' - 1) .. 'dirt'
+  local old_key = PREFIX .. 'dirt'
   if redis.call('TYPE', old_key).ok == 'zset' then
     local entries = redis.call('ZRANGE', old_key, 0, -1, 'WITHSCORES')
     for i = 1, #entries, 2 do
@@ -62,12 +65,12 @@ function steps.begin(default_lease_ms)
       redis.call('HSET', KEY.sessions, sessions[i], (string.gsub(sessions[i + 1], '^%d+', '1')))
     end
   end
-  return { runners, redis.call('HLEN', KEY.running) + redis.call('HLEN', KEY.past) + redis.call('HLEN', KEY.ids) }
+  return { runners, redis.call('HLEN', KEY.running) + redis.call('HLEN', KEY.past) + redis.call('HLEN', KEY.ids) + redis.call('HLEN', KEY.jobs) }
 end
 
 -- Changes the values of one page of a hash. Returns the next cursor, and the number of entries.
-local function convert_page(key, cursor, convert)
-  local next_cursor, entries = unpack(redis.call('HSCAN', key, cursor, 'COUNT', SCAN_COUNT))
+local function convert_page(key, cursor, count, convert)
+  local next_cursor, entries = unpack(redis.call('HSCAN', key, cursor, 'COUNT', count))
   for i = 1, #entries, 2 do
     local value = convert(entries[i + 1])
     if value then
@@ -79,7 +82,7 @@ end
 
 -- A lease had no marks, and a zero before the time of a claim that was only for the job's key. Its old runner can't settle it any more.
 function steps.leases(cursor)
-  return convert_page(KEY.running, cursor, function(lease)
+  return convert_page(KEY.running, cursor, SCAN_COUNT, function(lease)
     local head, zero, claimed, rest = string.match(lease, '^(%S+ %d+ %d+ %d+ %d+ %d+ %d+ )(0?)(%d+) (%d.*)$')
     return head and head .. claimed .. (zero == '0' and ' for_key ' or ' - ') .. rest
   end)
@@ -87,9 +90,63 @@ end
 
 -- A zero stood before the record id of a job whose id was free.
 function steps.ids(cursor)
-  return convert_page(KEY.ids, cursor, function(entry)
+  return convert_page(KEY.ids, cursor, SCAN_COUNT, function(entry)
     return #entry == 15 and string.match(entry, '^0(%d+)$')
   end)
+end
+
+-- The name of the finished index in which an entry belongs. nil if its job has left the index.
+local function index_of(member, name)
+  local rid, size_and_date = string.match(member, '^(%d+):(%d+:%d+)')
+  local queue, state = string.match(name, '^([^:]+):(%a)$')
+  if not rid then
+    return name
+  elseif queue then
+    local job = record_parse(rid, redis.call('HGET', KEY.jobs, rid) or '')
+    return job and job.kind ~= queue and queue .. ':' .. job.kind .. ':' .. state or name
+  end
+
+  local bytes, expire = string.match(redis.call('HGET', KEY.past, rid) or '', '^%a %d+ %d+ %d+ %d+ %d+ (%d+) (%d+) ')
+  return bytes and bytes .. ':' .. expire == size_and_date and name or nil
+end
+
+-- Version 0.1 listed the finished jobs of all kinds under their queue. When it requeued a job that a later version had listed, it
+-- left that entry behind. This converts one page of the index with this name.
+function steps.finished(cursor, name)
+  local key = PREFIX .. 'done:' .. name
+  local next_cursor, entries = unpack(redis.call('ZSCAN', key, cursor, 'COUNT', RECORD_COUNT))
+  for i = 1, #entries, 2 do
+    local member, ended = entries[i], entries[i + 1]
+    local right_name = index_of(member, name)
+    if right_name ~= name and redis.call('ZREM', key, member) == 1 then
+      local bytes = tonumber(string.match(member, '^%d+:(%d+)'))
+      redis.call('HINCRBY', KEY.sizes, name, digits(0 - bytes))
+      if right_name then
+        redis.call('ZADD', PREFIX .. 'done:' .. right_name, ended, member)
+        redis.call('HINCRBY', KEY.sizes, right_name, digits(bytes))
+        redis.call('HSET', KEY.sizes, right_name .. ':age', 'm')
+      end
+    end
+  end
+  return { next_cursor, 0 }
+end
+
+-- Version 0.3 kept open alerts in the bucket of charts.
+function steps.alerts()
+  local charts = bucket_open('hourhand.charts', PREFIX .. 'state:hourhand.charts')
+  local alerts = bucket_open('hourhand.alerts', PREFIX .. 'state:hourhand.alerts')
+  for _, key in ipairs(redis.call('HKEYS', charts.key)) do
+    local receiver = string.match(key, '^alerts/(.*)$')
+    if receiver then
+      local entry = redis.call('HGET', charts.key, key)
+      bucket_put(alerts, receiver, redis.call('HGET', alerts.key, receiver), entry_parse(entry))
+      bucket_put(charts, key, entry)
+    end
+  end
+  bucket_close(charts)
+  bucket_close(alerts)
+  flush()
+  return 1
 end
 
 -- The record with the last completion before the job's requeue, which version 0.3 didn't store. `completed_us` is '' for a job that
@@ -113,6 +170,19 @@ local function note_size(record)
   if #record > (tonumber(redis.call('HGET', KEY.meta, 'record_max') or '') or 0) then
     redis.call('HSET', KEY.meta, 'record_max', digits(#record))
   end
+end
+
+-- Version 0.3 had the hashes of an `Idempotency-Key` only in the job's source.
+function steps.requests(cursor)
+  return convert_page(KEY.jobs, cursor, RECORD_COUNT, function(record)
+    local job = string.find(record, ' key:', 1, true) and record_parse('', record)
+    local hashes = job and string.match('\30' .. job.options, '\30s[^\30]* key:(%x+%.%x+)')
+    if hashes and not record_value(record, 'hourhand.request') then
+      record = record_with(record, 'hourhand.request', hashes)
+      note_size(record)
+      return record
+    end
+  end)
 end
 
 -- For each job: its record id, its new past, and two arguments for `with_completion`.
@@ -172,6 +242,6 @@ local name = arguments.text()
 local layout = tonumber(redis.call('HGET', KEY.meta, 'layout') or '')
 local is_older = string.find(sequence, '^%d+$') or layout and layout < tonumber(LAYOUT)
 if is_migrating or name == 'begin' and is_older then
-  return steps[name](ARGV[2])
+  return steps[name](ARGV[2], ARGV[3])
 end
 return nil

@@ -41,7 +41,7 @@ local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
     return 'done'
   end
   local member = done_member(job.past, job.rid, job.id)
-  drop_done(done_lane(lane, job.letter, member), job.letter, member, done_parse(member))
+  drop_done(lane, job.letter, member, done_parse(member))
   return 'done'
 end)
 flush()

@@ -186,10 +186,9 @@ local function are_empty(lane, parts)
   return true
 end
 
--- Finished jobs of other kinds may be listed under the queue alone. Then `sizes` does not show their kinds.
 local function is_at_rest(lane)
   local held = tonumber(redis.call('HGET', KEY.totals, lane.queue .. ':running') or '0')
-  return held <= 0 and are_empty(lane, { 1, 2, 3, 4, 7 }) and (not lane.namesake or are_empty(lane.namesake, { 5, 6, 7 }))
+  return held <= 0 and are_empty(lane, { 1, 2, 3, 4, 7 })
 end
 
 local rested = 0

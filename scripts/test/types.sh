@@ -29,13 +29,13 @@ PYTHONPATH=$PWD/sdk/python node "$pyright/index.js" --pythonpath "$pip/bin/pytho
     scripts/bench/peers/handlers tests/e2e/languages/cases.py tests/e2e/languages/packages tests/e2e/neighbours tests/e2e/steps/saga.py
 node "$pyright/index.js" --pythonversion 3.11 scripts/bench/peers/*.py scripts/bench/native.py scripts/bench/loop.py scripts/build/*.py
 PYTHONPATH=$PWD/sdk/python:$PWD/scripts/bench/peers node "$pyright/index.js" --pythonpath "$pip/bin/python" --pythonversion 3.11 \
-    scripts/test/live_upgrade*.py scripts/test/service*.py tests/mutants
+    scripts/test/*_upgrade*.py scripts/test/service*.py tests/mutants
 
 # shellcheck disable=SC2086 # a list of directories
 {
-    "$pip/bin/ruff" format --no-cache --config sdk/python/pyproject.toml --check sdk/python scripts/build scripts/test/live_upgrade*.py scripts/test/service*.py tests/mutants $handlers
+    "$pip/bin/ruff" format --no-cache --config sdk/python/pyproject.toml --check sdk/python scripts/build scripts/test/*_upgrade*.py scripts/test/service*.py tests/mutants $handlers
     "$pip/bin/ruff" check --no-cache sdk/python
-    "$pip/bin/ruff" check --no-cache --config sdk/python/pyproject.toml --config 'src = ["examples/python", "examples/checkout"]' scripts/build scripts/test/live_upgrade*.py scripts/test/service*.py tests/mutants $handlers
+    "$pip/bin/ruff" check --no-cache --config sdk/python/pyproject.toml --config 'src = ["examples/python", "examples/checkout"]' scripts/build scripts/test/*_upgrade*.py scripts/test/service*.py tests/mutants $handlers
     node "$biome/bin/biome" check --error-on-warnings --indent-style=space --line-width=120 --json-formatter-enabled=false sdk/js tests/clients/*.mjs \
         tests/e2e/steps/saga.ts examples/typescript examples/workflows scripts/bench/peers/handlers tests/e2e/languages tests/e2e/neighbours tests/e2e/databases/values
 }

@@ -104,7 +104,7 @@ async fn a_file_is_not_migrated_under_an_older_runner() {
     client.execute_batch(heartbeat).expect("a session");
 
     let options = SqliteOptions {
-        call_timeout: Duration::from_millis(50),
+        call_timeout: Duration::from_secs(2),
         ..SqliteOptions::default()
     };
     let refusal = match SqliteStore::open(&file, &name("faults"), options) {

@@ -1,6 +1,6 @@
 //! The migration of forms that earlier releases stored, and that no recorded store has.
 
-use hourhand_core::job::{JobState, Mark};
+use hourhand_core::job::{JobState, Mark, NewJob};
 use hourhand_redis::{MigrationStart, RedisMigration};
 use hourhand_store::{
     FindJobs, IdRetention, JobIdReservationStore, RepairStore, SettleReply, Settlement,
@@ -188,14 +188,17 @@ async fn a_migration_that_begins_again_converts_nothing_twice() {
     let (entries, mut read) = tokio::sync::mpsc::unbounded_channel();
     tokio::select! {
         _ = interrupted.finish(|count| entries.send(count).expect("a receiver")) => panic!("the migration has one step"),
-        () = async { while read.recv().await == Some(0) {} } => {}
+        () = async {
+            // All records are read before the first past.
+            let mut total = 0;
+            while total <= JOBS {
+                total += read.recv().await.expect("a sender");
+            }
+        } => {}
     }
 
     let migration = fixture.migration();
-    assert!(matches!(
-        migration.begin().await,
-        Ok(MigrationStart::Begun(JOBS))
-    ));
+    assert_eq!(migration.begin().await, Ok(MigrationStart::Begun(2 * JOBS)));
     migration.finish(drop).await.expect("a migration");
 
     for id in ids {
@@ -203,4 +206,38 @@ async fn a_migration_that_begins_again_converts_nothing_twice() {
         assert_eq!(seen.error.expect("a failure").message, "no");
         assert_eq!(seen.marks.to_string(), "ran,started,tried");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_finished_job_that_version_0_1_listed_under_its_queue_moves_to_its_kind() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let in_shop = NewJob {
+        queue: name("shop"),
+        ..job("a")
+    };
+    let id = enqueue_one(store, &in_shop).await;
+    let mut runner = ManualRunner::new(store, "s");
+    let mut request = runner.request(&["a"], 1);
+    request.lanes[0].lane.queue = name("shop");
+    let claimed = runner.send(request).await.jobs.remove(0);
+    runner.settle_all(&[settlement(&claimed, dead())]).await;
+
+    let mut client = fixture.client();
+    let bytes: u64 = client.hget(key("sizes"), "shop:a:d").expect("a size");
+    let left_behind = format!("{FIRST_RECORD}:7:9");
+    let () = redis::pipe()
+        .rename(key("done:shop:a:d"), key("done:shop:d"))
+        .hdel(key("sizes"), "shop:a:d")
+        .hset(key("sizes"), "shop:d", bytes)
+        .zadd(key("done:shop:a:c"), left_behind, 1)
+        .hset(key("sizes"), "shop:a:c", 7)
+        .exec(&mut client)
+        .expect("the old form");
+
+    migrate(&fixture).await;
+
+    assert_eq!(client.zcard(key("done:shop:a:d")), Ok(1));
+    assert_eq!(state(store, &id).await, JobState::Dead);
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
 }

@@ -19,6 +19,7 @@ const MAY_HAVE_COMMITTED: &str = "; it may have committed";
 const MAY_HAVE_RUN: &str = "may have run: ";
 const ISOLATION_WAIT: &str = "waits for another job that may have crashed the receiver";
 const MISMATCH: &str = " (the code doesn't match the stored steps)";
+const CANCELLED_BY_COPY: &str = "by store copy";
 const CANCELLED_AT_HAND_OVER: &str = "its id was cancelled while the job before it ran";
 
 /// The marks that versions from 0.4 on stored for most jobs.
@@ -149,7 +150,9 @@ fn mark_life(marks: &mut JobMarks, event: &Event) {
     match event.word.as_str() {
         "reclaimed" => marks.set(Mark::Lost, true),
         "requeued" => marks.record_requeue(event.at_us),
+        "rescheduled" if event.is_by_operator() => marks.set(Mark::RescheduledAt, event.at_us),
         "cancelled" => {
+            marks.set(Mark::CancelledByCopy, event.message == CANCELLED_BY_COPY);
             marks.set(Mark::CancelledAt, event.at_us);
             marks.set(
                 Mark::CancelledAtHandOver,
@@ -227,6 +230,10 @@ fn mark_webhook(marks: &mut JobMarks, event: &Event) {
 impl Event {
     fn commits(&self) -> bool {
         matches!(self.word.as_str(), "step" | "completed")
+    }
+
+    fn is_by_operator(&self) -> bool {
+        self.message.starts_with("by ") && !self.message.starts_with("by outbox:")
     }
 
     fn is_end(&self) -> bool {

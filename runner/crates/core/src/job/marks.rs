@@ -22,6 +22,8 @@ spelled! {
         CompletedAt = "completed_us",
         /// When an operator last requeued it.
         RequeuedAt = "requeued_us",
+        /// When an operator last rescheduled it. An older row of an outbox table doesn't undo that.
+        RescheduledAt = "rescheduled_us",
         /// When it last ended as cancelled.
         CancelledAt = "cancelled_us",
         /// A runner was lost with it since its last completion.
@@ -34,6 +36,8 @@ spelled! {
         Dying = "dying",
         /// It was cancelled because the job that has handed its id over was.
         CancelledAtHandOver = "cancelled_at_hand_over",
+        /// `store copy` has cancelled it, because the other store no longer had it.
+        CancelledByCopy = "cancelled_by_copy",
         /// How many of its last attempts have lost a conflict in state.
         Conflicts = "conflicts",
         /// Since its last step or completion, an attempt may have run the next step.
@@ -144,6 +148,7 @@ impl JobMarks {
     pub fn record_requeue(&mut self, now_us: u64) {
         self.set(Mark::RequeuedAt, now_us);
         self.set(Mark::Retried, true);
+        self.set(Mark::CancelledByCopy, false);
 
         for mark in Mark::OF_WEBHOOK {
             self.set(mark, false);

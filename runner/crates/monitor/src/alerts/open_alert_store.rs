@@ -2,8 +2,7 @@
 //! their own process is gone.
 //!
 //! Each receiver has one [record](OpenAlertsKey): a JSON object with its open alerts by key. All
-//! processes with that receiver write their changes into it. Alerts that version 0.3 has stored
-//! count too, and move there with the next write.
+//! processes with that receiver write their changes into it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use hourhand_core::clock::Monotonic;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_fleet::open_alert::{AlertCategory, OpenAlert};
 use hourhand_sandbox::sha256_of;
-use hourhand_store::records::own::{self, ALERTS_MAX, LegacyOpenAlertsKey, OpenAlertsKey};
+use hourhand_store::records::own::{self, ALERTS_MAX, OpenAlertsKey};
 use hourhand_store::store_view::StoreStatsCache;
 use hourhand_store::{Store, StoreError};
 use serde::Deserialize;
@@ -37,12 +36,6 @@ pub(super) struct OpenAlertStore {
     alert_after: Duration,
     /// Since when each alert of another process has had no problem.
     healthy_since: BTreeMap<String, Monotonic>,
-}
-
-struct StoredOpenAlerts {
-    by_key: Map<String, Value>,
-    /// Whether the store still has a record of version 0.3.
-    has_legacy_record: bool,
 }
 
 impl OpenAlertStore {
@@ -72,17 +65,11 @@ impl OpenAlertStore {
     async fn read_with_changes(
         &self,
         changes: UnsavedAlertChanges,
-    ) -> Result<StoredOpenAlerts, StoreError> {
+    ) -> Result<Map<String, Value>, StoreError> {
         let store = &**self.stats_cache.store();
 
-        // In this order, alerts that another process is moving are found in one of the two places.
-        let legacy = own::read_one(store, LegacyOpenAlertsKey(&self.receiver_hash)).await?;
         let stored = own::read_one(store, OpenAlertsKey(&self.receiver_hash)).await?;
-        let mut alerts: Map<String, Value> = stored
-            .iter()
-            .chain(&legacy)
-            .flat_map(|record| parse_record(record))
-            .collect();
+        let mut alerts = parse_record(&stored.unwrap_or_default());
 
         alerts.retain(|key, _| !changes.contains_key(key));
         for (key, open) in changes {
@@ -94,25 +81,18 @@ impl OpenAlertStore {
             }
         }
 
-        Ok(StoredOpenAlerts {
-            by_key: alerts,
-            has_legacy_record: legacy.is_some(),
-        })
+        Ok(alerts)
     }
 
     async fn write_changes(&self, changes: UnsavedAlertChanges) -> Result<(), StoreError> {
         let alerts = self.read_with_changes(changes).await?;
         let store = &**self.stats_cache.store();
 
-        if alerts.by_key.is_empty() {
+        if alerts.is_empty() {
             own::delete(store, OpenAlertsKey(&self.receiver_hash)).await?;
         } else {
-            let record = Value::Object(alerts.by_key).to_string();
+            let record = Value::Object(alerts).to_string();
             own::write(store, OpenAlertsKey(&self.receiver_hash), record.as_bytes()).await?;
-        }
-
-        if alerts.has_legacy_record {
-            own::delete(store, LegacyOpenAlertsKey(&self.receiver_hash)).await?;
         }
         Ok(())
     }
@@ -155,7 +135,6 @@ impl OpenAlertStore {
 
         // A later version may have stored subjects that this one can't parse.
         let readable = alerts
-            .by_key
             .iter()
             .filter_map(|(key, open)| Some((key.clone(), OpenAlert::deserialize(open).ok()?)));
         dispatcher.sync_with_stored(readable.collect());
@@ -207,8 +186,7 @@ fn parse_record(record: &[u8]) -> Map<String, Value> {
 
 /// The keys of the alerts that a store has as open, at any receiver.
 pub async fn open_alert_keys(store: &dyn Store) -> Result<BTreeSet<String>, StoreError> {
-    let mut records = own::read_all::<LegacyOpenAlertsKey<'_>>(store).await?;
-    records.extend(own::read_all::<OpenAlertsKey<'_>>(store).await?);
+    let records = own::read_all::<OpenAlertsKey<'_>>(store).await?;
 
     Ok(records
         .iter()

@@ -426,10 +426,6 @@ impl RedisKeyNames {
 
 /// The name of a lane's finished indexes and their counters: the queue alone if the kind has the
 /// same name, otherwise both.
-///
-/// The earliest versions with this layout keep the finished jobs of all kinds under the queue's
-/// name alone, and look nowhere else. So a job whose kind differs from its queue may be in either
-/// index (`with_queue_named_lanes`).
 pub(crate) fn finished_index_name(lane: &Lane) -> String {
     if lane.kind == lane.queue {
         lane.queue.to_string()

@@ -141,18 +141,6 @@ impl NumberedLanes {
         all
     }
 
-    /// Adds, for each queue, the lane whose kind equals the queue's name. That lane's finished
-    /// indexes may hold jobs of other kinds: see [`finished_index_name`](super::keys::finished_index_name).
-    pub(crate) fn with_queue_named_lanes(mut self) -> Self {
-        for lane in self.list.clone() {
-            self.insert(&Lane {
-                kind: lane.queue.clone(),
-                queue: lane.queue,
-            });
-        }
-        self
-    }
-
     /// Adds the twin of each lane, for a script that ends jobs: retention counts both together.
     /// Call it last.
     pub(crate) fn with_twins(mut self) -> Self {

@@ -19,7 +19,6 @@ use hourhand_store::{
 use self::names::LaneIndexKey;
 use crate::RedisStore;
 use crate::connection::{KEYS_MAX, NO_ARGUMENTS, ResendPolicy};
-use crate::format::lanes::NumberedLanes;
 use crate::format::record::{RECORD_ID_DIGITS, parse_record, record_id_text};
 use crate::format::reply::{ArrayReplyReader, into_bytes, unexpected_data};
 use crate::format::scripts::LuaScript;
@@ -243,10 +242,7 @@ impl DoctorRun<'_> {
                     .iter()
                     .flat_map(|lane| self.store.keys.due_indexes(lane)),
             );
-            for lane in &NumberedLanes::new(lanes.iter().cloned())
-                .with_queue_named_lanes()
-                .list
-            {
+            for lane in lanes.iter() {
                 keys.extend(self.store.keys.finished_indexes(lane));
             }
             if keys.len() > KEYS_MAX {

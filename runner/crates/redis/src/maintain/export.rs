@@ -159,8 +159,7 @@ impl RedisStore {
         sessions: &RegisteredSessions,
         items: &mut Vec<Option<ExportedJob>>,
     ) -> Result<(), StoreError> {
-        let lanes =
-            NumberedLanes::new(jobs.iter().map(|job| job.lane.clone())).with_queue_named_lanes();
+        let lanes = NumberedLanes::new(jobs.iter().map(|job| job.lane.clone()));
         let mut args = vec![STEP_BYTES.to_string().into_bytes()];
         push_lanes(&mut args, &lanes);
         for JobRecordIdAndLane { record, lane } in jobs {

@@ -91,7 +91,7 @@ impl ImportJobs for RedisStore {
             }
         }
 
-        let lanes = NumberedLanes::new(lanes).with_queue_named_lanes();
+        let lanes = NumberedLanes::new(lanes);
         let mut keys = self.lane_keys(&lanes);
         // Lua counts keys from 1.
         let first_bucket_key = keys.len() + 1;

@@ -1,6 +1,6 @@
 //! The migration from layouts 1 and 2: the Rust side of lua/maintain/migrate.lua.
 //!
-//! It rewrites leases, pasts, free ids and the jobs in a shard's outbox. Records of plain jobs and all indexes stay as they are.
+//! It rewrites leases, pasts, free ids and the jobs in a shard's outbox. Records of plain jobs and the due indexes stay as they are.
 
 mod past;
 
@@ -12,6 +12,7 @@ use redis::Value;
 
 use self::past::convert_past;
 use crate::connection::ResendPolicy;
+use crate::format::keys::lane_of_size_counter;
 use crate::format::reply::ArrayReplyReader;
 use crate::format::scan::{SCAN_START, parse_scan_reply, scan_command};
 use crate::{RedisOptions, RedisStore, RedisUrl, SHARDS_MAX, is_cluster, load_scripts};
@@ -20,6 +21,7 @@ use crate::{RedisOptions, RedisStore, RedisUrl, SHARDS_MAX, is_cluster, load_scr
 const DEFAULT_LEASE_MS: &str = "60000";
 /// Pasts in one step. Each may have a large result.
 const PASTS_PER_STEP: usize = 100;
+const SIZES_PER_STEP: usize = 1_000;
 
 /// The migration of one namespace.
 pub struct RedisMigration {
@@ -87,7 +89,7 @@ impl RedisMigration {
         for (number, shard) in self.shards.iter().enumerate() {
             // Only shard 0 has the runners' leases.
             let default_lease = if number == 0 { DEFAULT_LEASE_MS } else { "" };
-            let Some(mut reply) = shard.migration_step("begin", default_lease).await? else {
+            let Some(mut reply) = shard.migration_step(&["begin", default_lease]).await? else {
                 continue;
             };
 
@@ -108,12 +110,15 @@ impl RedisMigration {
         // Shard 0 comes last, so that no runner starts before all are done.
         for shard in self.shards.iter().rev() {
             // Leases first: until then, a frozen runner could still write a past.
-            if !shard.migrate_hash("leases", &advance).await? {
+            if !shard.migrate_pages("leases", "", &advance).await? {
                 continue;
             }
-            shard.migrate_hash("ids", &advance).await?;
+            shard.migrate_pages("ids", "", &advance).await?;
+            shard.migrate_pages("requests", "", &advance).await?;
+            shard.migrate_finished_indexes().await?;
             shard.migrate_pasts(&advance).await?;
             shard.migrate_outbox().await?;
+            shard.run_migration_script(&[b"alerts".to_vec()]).await?;
             shard.run_migration_script(&[b"finish".to_vec()]).await?;
         }
         Ok(())
@@ -145,24 +150,23 @@ impl RedisStore {
     }
 
     /// `None` if this shard needs no migration.
-    async fn migration_step(
-        &self,
-        name: &str,
-        argument: &str,
-    ) -> Result<Option<ArrayReplyReader>, StoreError> {
-        match self
-            .run_migration_script(&[name.into(), argument.into()])
-            .await?
-        {
+    async fn migration_step(&self, args: &[&str]) -> Result<Option<ArrayReplyReader>, StoreError> {
+        let args = Vec::from_iter(args.iter().map(|arg| arg.as_bytes().to_vec()));
+        match self.run_migration_script(&args).await? {
             Value::Nil => Ok(None),
             reply => ArrayReplyReader::new(reply).map(Some),
         }
     }
 
-    /// Runs a step that converts a page of a hash, up to the last page. False if this shard needs no migration.
-    async fn migrate_hash(&self, step: &str, advance: &impl Fn(u64)) -> Result<bool, StoreError> {
+    /// Runs a step that converts a page of a key, up to the last page. False if this shard needs no migration.
+    async fn migrate_pages(
+        &self,
+        step: &str,
+        index: &str,
+        advance: &impl Fn(u64),
+    ) -> Result<bool, StoreError> {
         let mut cursor = SCAN_START.to_owned();
-        while let Some(mut reply) = self.migration_step(step, &cursor).await? {
+        while let Some(mut reply) = self.migration_step(&[step, &cursor, index]).await? {
             cursor = reply.next_text()?;
             advance(reply.next_number()?);
             if cursor == SCAN_START {
@@ -170,6 +174,29 @@ impl RedisStore {
             }
         }
         Ok(false)
+    }
+
+    async fn migrate_finished_indexes(&self) -> Result<(), StoreError> {
+        let mut next_cursor = Some(SCAN_START.to_owned());
+
+        while let Some(cursor) = next_cursor {
+            let scan = scan_command("HSCAN", self.keys.global("sizes"), &cursor, SIZES_PER_STEP);
+            let reply = self
+                .connection
+                .run_command(&scan, ResendPolicy::Once)
+                .await?;
+            let mut counters;
+            (next_cursor, counters) = parse_scan_reply(reply)?;
+
+            while !counters.is_empty() {
+                let index = counters.next_text()?;
+                let _bytes = counters.next_value()?;
+                if lane_of_size_counter(&index).is_some() {
+                    self.migrate_pages("finished", &index, &drop).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn migrate_pasts(&self, advance: &impl Fn(u64)) -> Result<(), StoreError> {
@@ -198,7 +225,7 @@ impl RedisStore {
     async fn migrate_outbox(&self) -> Result<(), StoreError> {
         let mut number = "0".to_owned();
 
-        while let Some(mut entries) = self.migration_step("read_outbox", &number).await?
+        while let Some(mut entries) = self.migration_step(&["read_outbox", &number]).await?
             && !entries.is_empty()
         {
             let mut args = vec![b"put_outbox".to_vec()];

@@ -152,11 +152,7 @@ impl RedisStore {
             let step = &remaining[..remaining.len().min(JOBS_PER_SCRIPT)];
             let lanes = NumberedLanes::new(step.iter().map(|(_, location)| location.lane.clone()));
             // Only a cancel ends jobs, and it changes no finished one.
-            let lanes = if is_cancel {
-                lanes.with_twins()
-            } else {
-                lanes.with_queue_named_lanes()
-            };
+            let lanes = if is_cancel { lanes.with_twins() } else { lanes };
 
             let mut args: Vec<Vec<u8>> = vec![READ_BYTES_MAX.to_string().into()];
             push_lanes(&mut args, &lanes);

@@ -228,9 +228,7 @@ impl RedisStore {
 
 /// The lanes of each script call. There is at least one call, which reads the store's totals.
 fn split_into_calls(lanes: &[Lane]) -> Vec<NumberedLanes> {
-    let all = NumberedLanes::new(lanes.iter().cloned())
-        .with_queue_named_lanes()
-        .list;
+    let all = NumberedLanes::new(lanes.iter().cloned()).list;
     if all.is_empty() {
         return vec![NumberedLanes::default()];
     }

@@ -368,7 +368,7 @@ impl RedisStore {
         query: &JobListQuery,
         after: Option<SortedSetEntry>,
     ) -> Result<SortedSetPage, StoreError> {
-        let lanes = NumberedLanes::new(self.lanes_matching(query).await?).with_queue_named_lanes();
+        let lanes = NumberedLanes::new(self.lanes_matching(query).await?);
         let states = [JobState::Completed, JobState::Cancelled, JobState::Dead];
 
         let mut indexes = Vec::new();

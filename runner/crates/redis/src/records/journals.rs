@@ -69,7 +69,7 @@ impl JournalStore for RedisStore {
             journal,
         } = journal;
 
-        let lanes = NumberedLanes::new([lane]).with_queue_named_lanes();
+        let lanes = NumberedLanes::new([lane]);
         let mut keys = self.lane_keys(&lanes);
         keys.extend(self.keys.journals());
 

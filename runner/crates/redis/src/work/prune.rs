@@ -181,12 +181,6 @@ impl RedisStore {
             None
         };
 
-        // Whether a lane is idle also depends on the lane whose kind equals the queue's name. The
-        // scan of finished indexes finds that lane by itself.
-        let lanes = match source {
-            PruneLaneSource::LaneList => NumberedLanes::new(lanes).with_queue_named_lanes(),
-            PruneLaneSource::FinishedIndexes => NumberedLanes::new(lanes),
-        };
-        Ok((lanes, next_position))
+        Ok((NumberedLanes::new(lanes), next_position))
     }
 }

@@ -18,3 +18,16 @@ ALTER TABLE kept_by_lane ADD COLUMN dated_until_ms INTEGER NOT NULL DEFAULT 0;
 
 -- Each transaction reads this column. So an earlier program that still has the file open can do nothing more.
 ALTER TABLE clock RENAME COLUMN boot TO boot_id;
+
+-- Version 0.3 kept open alerts in the bucket of charts.
+UPDATE OR REPLACE state SET bucket = 'hourhand.alerts', key = substr(key, length('alerts/') + 1)
+WHERE bucket = 'hourhand.charts' AND key GLOB 'alerts/*';
+DELETE FROM buckets WHERE bucket IN ('hourhand.alerts', 'hourhand.charts');
+INSERT INTO buckets (ns, bucket, entries, bytes)
+SELECT ns, bucket, count(*), sum(octet_length(key) + length(value)) FROM state
+WHERE bucket IN ('hourhand.alerts', 'hourhand.charts') GROUP BY ns, bucket;
+
+-- Version 0.3 had the hashes of an `Idempotency-Key` only in the job's source. They have 33 characters.
+UPDATE jobs
+SET meta = json_insert(ifnull(meta, '[]'), '$[#]', json_array('hourhand.request', substr(source, instr(source, ' key:') + 5, 33)))
+WHERE source GLOB '* key:*' AND (meta IS NULL OR json_valid(meta) AND instr(meta, '"hourhand.request"') = 0);

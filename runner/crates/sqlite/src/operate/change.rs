@@ -84,17 +84,20 @@ impl ChangeJobs for SqliteStore {
     }
 }
 
-/// Applies a change to one job, within a transaction that the caller has begun.
+/// Applies the change of an outbox row to one job, within a transaction that the caller has begun.
 pub(crate) fn change_one(
     tx: &Tx<'_>,
     job: &JobRef,
     change: JobChange,
     message: &str,
 ) -> Result<JobChangeOutcome, StoreError> {
-    let outcomes = JobChanger::new(tx, message)
-        .apply_to_each(std::slice::from_ref(job), |changer, job| {
-            changer.apply_change(&job, change)
-        })?;
+    let changer = JobChanger {
+        is_by_operator: false,
+        ..JobChanger::new(tx, message)
+    };
+    let outcomes = changer.apply_to_each(std::slice::from_ref(job), |changer, job| {
+        changer.apply_change(&job, change)
+    })?;
     Ok(outcomes[0])
 }
 
@@ -111,6 +114,7 @@ struct JobChanger<'a> {
     tx: &'a Tx<'a>,
     /// The message for the history events that the change adds.
     message: &'a str,
+    is_by_operator: bool,
     inserter: WaitingJobInserter,
     finisher: JobFinisher,
     remover: FinishedJobRemover,
@@ -124,6 +128,7 @@ impl<'a> JobChanger<'a> {
         Self {
             tx,
             message,
+            is_by_operator: true,
             inserter: WaitingJobInserter::default(),
             finisher: JobFinisher::default(),
             remover: FinishedJobRemover::default(),
@@ -320,6 +325,9 @@ impl<'a> JobChanger<'a> {
         let mut past = job.past_or_new();
         past.due_ms = due_ms;
         past.append_event(tx, "rescheduled", self.message);
+        if self.is_by_operator {
+            past.marks.set(Mark::RescheduledAt, tx.now_us);
+        }
         past.save(tx, job.record)?;
 
         let new_entry = WaitingJobRow {

@@ -70,6 +70,13 @@ fn the_words_of_a_history_become_marks() {
 
     for (crashes, events, expected) in [
         (0, &["E0|5|rescheduled|||"][..], "-"),
+        (0, &["E0|5|rescheduled|||by outbox:shop row 7"], "-"),
+        (0, &["E0|5|rescheduled|||by http:shop"], "rescheduled_us=5"),
+        (
+            0,
+            &["E0|5|cancelled|||by store copy"],
+            "cancelled_by_copy,cancelled_us=5",
+        ),
         (1, &[lost], "lost,ran,started,tried,unconfirmed"),
         (
             1,

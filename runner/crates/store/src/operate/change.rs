@@ -1,12 +1,9 @@
 //! The changes that operators make to jobs, and how the history names the actor.
 
 use hourhand_core::job::{DueTime, JobState};
-use hourhand_core::outcome::HistoryEvent;
 
 use crate::{Retention, StoreError};
 
-/// Precedes the actor's name in the message of an event.
-const ACTOR_PREFIX: &str = "by ";
 /// Maximum length of an actor's name, in bytes.
 const ACTOR_BYTES_MAX: usize = 256;
 
@@ -91,10 +88,5 @@ pub fn message_of(actor: &str) -> Result<String, StoreError> {
     if actor.is_empty() {
         return Ok(String::new());
     }
-    Ok(format!("{ACTOR_PREFIX}{actor}"))
-}
-
-/// The actor that a history event names. The inverse of [`message_of`].
-pub fn actor_of(event: &HistoryEvent) -> Option<&str> {
-    event.message.as_deref()?.strip_prefix(ACTOR_PREFIX)
+    Ok(format!("by {actor}"))
 }

@@ -142,10 +142,6 @@ pub struct ChartIntervalKey(pub u64);
 #[derive(Debug)]
 pub struct OpenAlertsKey<'a>(pub &'a str);
 
-/// The [`OpenAlertsKey`] of version 0.3. Later versions only read and delete its record.
-#[derive(Debug)]
-pub struct LegacyOpenAlertsKey<'a>(pub &'a str);
-
 /// One of the two entries, 0 or 1, that mark the last sent row of a database's outbox table.
 #[derive(Debug)]
 pub struct OutboxMarkerKey<'a>(pub &'a Name, pub usize);
@@ -194,15 +190,6 @@ impl InternalRecordKey for ChartIntervalKey {
 
 impl InternalRecordKey for OpenAlertsKey<'_> {
     const BUCKET: InternalStateBucket = InternalStateBucket::Alerts;
-
-    fn text(&self) -> String {
-        self.0.to_owned()
-    }
-}
-
-impl InternalRecordKey for LegacyOpenAlertsKey<'_> {
-    const BUCKET: InternalStateBucket = InternalStateBucket::Charts;
-    const PREFIX: &'static str = "alerts/";
 
     fn text(&self) -> String {
         self.0.to_owned()
@@ -390,10 +377,6 @@ mod tests {
         assert_eq!(place(&ReleaseFileKey("ab")), "hourhand.releases.catalog ab");
         assert_eq!(place(&ChartIntervalKey(10_080 + 29)), "hourhand.charts 2");
         assert_eq!(place(&OpenAlertsKey("ab")), "hourhand.alerts ab");
-        assert_eq!(
-            place(&LegacyOpenAlertsKey("ab")),
-            "hourhand.charts alerts/ab"
-        );
         assert_eq!(place(&OutboxMarkerKey(&shop, 0)), "hourhand.outbox shop/a");
         assert_eq!(place(&OutboxMarkerKey(&shop, 1)), "hourhand.outbox shop/b");
         assert_eq!(

@@ -18,8 +18,6 @@ use crate::{FindJobs, HandlerStateStore, JobRef, Retention, StoreError};
 
 /// How many consecutive rows share one state entry (a *page*) for their results.
 const PAGE_ROWS: i64 = 64;
-/// The start of a table's name in the source and the history of a job.
-const SOURCE_PREFIX: &str = "outbox:";
 
 /// Applies the rows of outbox tables.
 #[async_trait]
@@ -253,12 +251,7 @@ impl OutboxRowAction {
 
 /// The name of an outbox table in a job's source and history.
 pub fn outbox_source(database: &Name) -> String {
-    format!("{SOURCE_PREFIX}{database}")
-}
-
-/// Whether this source or actor is a table.
-pub fn is_outbox_actor(actor: &str) -> bool {
-    actor.starts_with(SOURCE_PREFIX)
+    format!("outbox:{database}")
 }
 
 fn page_number(row: OutboxRowId) -> i64 {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_store::records::own::{self, LegacyOpenAlertsKey, OpenAlertsKey};
+use hourhand_store::records::own::{self, OpenAlertsKey};
 use redis::Commands;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -137,14 +137,13 @@ fn charts_show_the_stored_runs_and_an_open_alert_resolves(on: StoreKind) {
         tokio::runtime::Runtime::new().expect("a runtime"),
         shop.stored.store.open(),
     );
-    eventually("the open alerts have moved into their own bucket", || {
-        let former = io
-            .block_on(own::read_all::<LegacyOpenAlertsKey<'_>>(&*store))
-            .expect("records");
+    eventually("the new alert is stored as open", || {
         let (_, open) = io
             .block_on(own::read_all::<OpenAlertsKey<'_>>(&*store))
             .expect("records")
             .pop()?;
-        (former.is_empty() && String::from_utf8_lossy(&open).contains("mistyped")).then_some(())
+        String::from_utf8_lossy(&open)
+            .contains("mistyped")
+            .then_some(())
     });
 }

@@ -1,28 +1,24 @@
-//! Writes and interprets the hidden metadata of a job. Version 0.3 writes none, so the readers fall
-//! back to the job's source.
+//! Writes and interprets the hidden metadata of a job.
 
 use super::{META_AWAITED, META_MADE_ID, META_REQUEST, ReservedMetadata, is_hidden, set};
 use crate::job::{Job, JobState, JobView, Mark, NewJob, SOURCE_BYTES_MAX};
 use crate::names::{JobId, Name};
 use crate::outcome::capped;
 
-/// The marks in `source` of `enqueue --wait` and of the doctor's smoke job.
-const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
-/// The start of a request's mark in `source`.
+/// Marks in `source`, which are only shown.
+const AWAITED_MARK: &str = " --wait";
 const REQUEST_MARK: &str = " key:";
 
 /// Explains [`JobView::may_have_worked`].
 pub const MAY_HAVE_WORKED: &str =
     "its runner was lost during an attempt, which may have done its work";
 
-/// Marks `source` as that of a job for which a command waits. The job's record is kept briefly
-/// after its end, regardless of retention.
+/// Marks `source` as that of a job for which a command waits.
 pub fn awaited(source: &str) -> String {
-    let [wait_mark, _] = AWAITED_MARKS;
-    capped(source.to_owned(), SOURCE_BYTES_MAX - wait_mark.len()) + wait_mark
+    capped(source.to_owned(), SOURCE_BYTES_MAX - AWAITED_MARK.len()) + AWAITED_MARK
 }
 
-/// Stores that a command waits for the end of a new job.
+/// Stores that a command waits for the end of a new job. Its record is kept briefly after its end, regardless of retention.
 pub fn set_awaited(job: &mut NewJob) {
     set(&mut job.meta, META_AWAITED, "1".to_owned());
 }
@@ -83,18 +79,13 @@ impl Job {
 
     /// Whether a command waits for its end.
     pub fn is_awaited(&self) -> bool {
-        self.facts().is_awaited() || AWAITED_MARKS.iter().any(|end| self.source.ends_with(end))
+        self.facts().is_awaited()
     }
 
     /// The hashes that [`set_request`] got, if a request with an `Idempotency-Key` enqueued the
     /// job.
     pub fn request(&self) -> Option<&str> {
-        if let Some(hashes) = self.facts().request_hashes() {
-            return Some(hashes);
-        }
-
-        let (_, after_mark) = self.source.rsplit_once(REQUEST_MARK)?;
-        after_mark.split(' ').next()
+        self.facts().request_hashes()
     }
 
     /// When the job last completed before an operator requeued it, in microseconds since 1970; 0 if it never has.
@@ -178,23 +169,6 @@ mod tests {
 
         assert_eq!(awaited_and_request(&job), (true, Some("1f.2e")));
         assert_eq!(Vec::from_iter(job.shown_meta()), [&own]);
-    }
-
-    #[test]
-    fn a_job_of_version_0_3_has_its_facts_in_its_source() {
-        for (source, expected) in [
-            ("http:shop key:1f.2e --wait", (true, Some("1f.2e"))),
-            ("http:shop key:1f.2e spool:abc", (false, Some("1f.2e"))),
-            ("cli:ada@web-1 doctor --smoke", (true, None)),
-        ] {
-            assert_eq!(
-                awaited_and_request(&to_stored_job(NewJob {
-                    source: source.to_owned(),
-                    ..new_job()
-                })),
-                expected
-            );
-        }
     }
 
     #[test]

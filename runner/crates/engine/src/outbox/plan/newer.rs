@@ -2,9 +2,6 @@
 
 use hourhand_core::job::{DueTime, JobView, Mark, NewJob, OnConflict};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
-use hourhand_core::outcome::HistoryEvent;
-use hourhand_store::operate::change::actor_of;
-use hourhand_store::work::outbox_rows::is_outbox_actor;
 
 use super::OutboxPlanContext;
 use crate::outbox::request::{ParsedOutboxRow, RequestedOutboxAction};
@@ -79,14 +76,9 @@ fn would_change_unstarted(
 /// A cancel means an id, so for a cancel a hand-over is as old as the job that it continues.
 pub(super) fn overrides_change(view: &JobView, request: &ParsedOutboxRow) -> bool {
     let is_later = |at_us: u64| at_us > 0 && is_after_insert(at_us / 1_000, request);
-    let is_rescheduled_later = |event: &HistoryEvent| {
-        event.event == "rescheduled"
-            && actor_of(event).is_some_and(|actor| !is_outbox_actor(actor))
-            && is_later(event.at_us)
-    };
     let is_reschedule = matches!(request.action, RequestedOutboxAction::Reschedule(..));
     let is_overruled = is_later(view.marks.get(Mark::RequeuedAt))
-        || is_reschedule && view.history.iter().any(is_rescheduled_later);
+        || is_reschedule && is_later(view.marks.get(Mark::RescheduledAt));
 
     let is_cancel = matches!(request.action, RequestedOutboxAction::Cancel(_));
     let is_enqueued_later = match view.job.facts().outbox_row() {

@@ -13,7 +13,6 @@ use redis::{Cmd, Pipeline, Value};
 
 use super::DoctorRun;
 use crate::format::keys::finished_index_name;
-use crate::format::lanes::NumberedLanes;
 use crate::format::record::parse_lease;
 use crate::format::reply::{ArrayReplyReader, into_number, into_text, unexpected_data};
 use crate::format::scan::{SCAN_START, parse_scan_reply, scan_command};
@@ -156,10 +155,7 @@ impl DoctorRun<'_> {
         let mut counters = BTreeSet::new();
 
         // A repaired job may have added an index.
-        for lane in &NumberedLanes::new(self.lanes.iter().cloned())
-            .with_queue_named_lanes()
-            .list
-        {
+        for lane in &self.lanes {
             counters.extend(
                 ["c", "x", "d"].map(|state| format!("{}:{state}", finished_index_name(lane))),
             );

@@ -163,8 +163,7 @@ impl DoctorRun<'_> {
         step_size: usize,
     ) -> Result<(), StoreError> {
         for chunk in items.chunks(step_size) {
-            let lanes = NumberedLanes::new(chunk.iter().filter_map(|item| item.lane.clone()))
-                .with_queue_named_lanes();
+            let lanes = NumberedLanes::new(chunk.iter().filter_map(|item| item.lane.clone()));
 
             let mut args = vec![self.repair_argument()];
             push_lanes(&mut args, &lanes);

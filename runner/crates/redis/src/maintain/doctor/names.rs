@@ -8,7 +8,6 @@ use redis::Value;
 use super::{DoctorRun, STEP_ITEMS};
 use crate::connection::{NO_ARGUMENTS, ResendPolicy};
 use crate::format::keys::{ParsedRedisKeyName, RedisKeyNames, lane_of_size_counter, parse_lane};
-use crate::format::lanes::NumberedLanes;
 use crate::format::reply::{ArrayReplyReader, into_number, into_text, unexpected_data};
 use crate::format::scan::{SCAN_START, scan_command, scan_keys_command};
 
@@ -317,9 +316,7 @@ fn keys_of_member(keys: &RedisKeyNames, global: &str, member: &[u8]) -> Option<V
         _ => {
             let lane = parse_lane(member)?;
             let mut indexes = keys.due_indexes(&lane).to_vec();
-            for lane in &NumberedLanes::new([lane]).with_queue_named_lanes().list {
-                indexes.extend(keys.finished_indexes(lane));
-            }
+            indexes.extend(keys.finished_indexes(&lane));
             Some(indexes)
         }
     }

@@ -8,7 +8,6 @@ use hourhand_core::job::{ConcurrencyKey, JobState, Mark};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::stored::WorkflowRunKey;
 
-use super::items::CANCELLED_BY_COPY;
 use super::merge::{ABSENT, CopyItemVersion, digest};
 use super::stage::CopyWriteStage;
 use super::{
@@ -335,7 +334,7 @@ fn job_version(
 ) -> CopyItemVersion {
     // Such a cancel only mirrors a removal in the other store, so the job counts as absent here
     // too.
-    if history.is_cancelled_by_copy {
+    if exported.marks.has(Mark::CancelledByCopy) {
         return CopyItemVersion {
             is_over: true,
             ..CopyItemVersion::default()
@@ -395,7 +394,6 @@ struct JobHistorySummary<'a> {
     /// The timestamp of the last event.
     latest_us: u64,
     highest_attempt: u32,
-    is_cancelled_by_copy: bool,
 }
 
 impl<'a> JobHistorySummary<'a> {
@@ -426,14 +424,8 @@ impl<'a> JobHistorySummary<'a> {
                     self.last_change = text;
                 }
             }
-            Some(StoredHistoryEvent::Other {
-                at_us,
-                event,
-                message,
-                ..
-            }) => {
+            Some(StoredHistoryEvent::Other { at_us, event, .. }) => {
                 self.latest_us = at_us;
-                self.is_cancelled_by_copy = message.as_deref() == Some(CANCELLED_BY_COPY);
                 if event == "requeued" {
                     self.last_requeue = text;
                 }

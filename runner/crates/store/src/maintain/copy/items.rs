@@ -2,16 +2,13 @@
 
 use bytes::Bytes;
 use hourhand_core::effects::{StateEntry, StoredProgress};
-use hourhand_core::job::{Job, JobMarks, JobState};
+use hourhand_core::job::{Job, JobMarks, JobState, Mark};
 use hourhand_core::names::{JobId, Name};
 
 use crate::checks::lasting_name;
 use crate::history::{JobProgressWithLease, LeaseSessionAndToken, add_event, netstring};
 use crate::work::recovery::LeaseOfLostRunner;
 use crate::{AttemptLog, BatchState, IdRetention, JobRef, QueueCounts, Retention};
-
-/// The message of the event by which a copy cancels a job.
-pub(super) const CANCELLED_BY_COPY: &str = "by store copy";
 
 /// The estimated size of a job without its payload, history and logs.
 const JOB_BASE_BYTES: usize = 1_000;
@@ -365,7 +362,8 @@ impl ExportedJob {
 
     /// Cancels a job that the other store no longer has. Its id is free.
     pub(super) fn cancel(&mut self, now_us: u64) {
-        self.append_event(now_us, "cancelled", "", "", CANCELLED_BY_COPY);
+        self.append_event(now_us, "cancelled", "", "", "by store copy");
+        self.marks.set(Mark::CancelledByCopy, true);
 
         let free_at_once = IdRetention {
             age_ms: 0,
