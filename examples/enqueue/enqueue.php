@@ -19,9 +19,11 @@ function enqueue(string $kind, mixed $payload, string $delay = '0', ?string $id 
 {
     $id ??= bin2hex(random_bytes(16));
     $url = rtrim(getenv('HOURHAND_URL') ?: 'http://127.0.0.1:7676', '/') . '/v1/jobs';
+    // The key marks all tries as one request, so that a repeat doesn't undo a cancel.
+    $key = bin2hex(random_bytes(16));
     $context = stream_context_create(['http' => [
         'method' => 'POST',
-        'header' => ['Authorization: Bearer ' . getenv('HOURHAND_TOKEN'), 'Content-Type: application/json'],
+        'header' => ['Authorization: Bearer ' . getenv('HOURHAND_TOKEN'), 'Content-Type: application/json', "Idempotency-Key: $key"],
         'content' => json_encode(compact('kind', 'payload', 'delay', 'id'), JSON_THROW_ON_ERROR),
         'timeout' => ANSWER_WITHIN_S,
         'ignore_errors' => true, // Their text says what is wrong.

@@ -11,12 +11,15 @@ set -eu
 enqueue() {
     url=${HOURHAND_URL:-http://127.0.0.1:7676}
     id=${4:-$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')}
+    # The key marks all tries as one request, so that a repeat doesn't undo a cancel.
+    key=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
     # Token and payload are no arguments: other users could read them in the list of processes.
     answer=$(printf '{"kind":"%s","payload":%s,"delay":"%s","id":"%s"}' "$1" "$2" "${3:-0}" "$id" |
         curl --silent --show-error --max-time 5 --retry 30 --retry-delay 1 --retry-max-time 30 --retry-all-errors \
             --header @/dev/fd/3 --data-binary @- "${url%/}/v1/jobs" 3<<END
 Authorization: Bearer ${HOURHAND_TOKEN:-}
 Content-Type: application/json
+Idempotency-Key: $key
 END
     ) || true
     case $answer in

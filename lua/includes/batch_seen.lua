@@ -3,8 +3,7 @@
 --- @include record
 --- @include name
 
--- The fields of KEY.gates that a batch may have, without its gate: its record, its counters, and its entry in KEY.open. A batch that
--- only earlier versions have written has no record, and may have no field at all.
+-- The fields of KEY.gates that a batch may have, without its gate: its record, its counters, and its entry in KEY.open.
 local BATCH_FIELDS = { 'r', 'nc', 'nd', 'nx', '' }
 local function batch_fields(gate)
   local fields = {}

@@ -11,6 +11,7 @@
 --- @include member
 --- @include record
 --- @include record_text
+--- @include repeats
 
 -- Returns the reply of enqueue.lua, and the changes for `write_enqueued`. `id_suffix` is the random part of generated ids.
 local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
@@ -93,10 +94,10 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     end
     local value = redis.call('HGET', KEY.ids, field)
     if value then
-      local letter, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
+      local letter, due, forget, summary = entry_remembered(value)
       local rid = entry_record(value)
       if letter then
-        known[field] = { letter = letter, due = tonumber(due), forget = tonumber(forget), has_started = true }
+        known[field] = { letter = letter, due = tonumber(due), forget = tonumber(forget), has_started = true, summary = summary }
       elseif rid then
         known[field] = load(rid)
       end
@@ -191,6 +192,13 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     return 'created', id, target
   end
 
+  -- Creates a job that waits for the earlier jobs of its id, if `old` has had that id.
+  local function succeed(job, old, field)
+    local earlier = old and job.id_rule ~= 'take_unordered' and follows(old)
+    job.options = earlier and options_with(job.options, 'hourhand.follows', earlier) or job.options
+    return create(job, field)
+  end
+
   local function state_of(target)
     if target.letter == 'w' or target.is_held then
       return target.due <= NOW_MS and not target.is_held and 'ready' or 'scheduled'
@@ -271,6 +279,27 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     return event_takes_id(record, old.record or old.rid and redis.call('HGET', KEY.jobs, old.rid))
   end
 
+  -- Whether an earlier request with the same Idempotency-Key has made `old`.
+  local function is_same_request(job, old)
+    local request = meta_value(meta_in(job.options), 'hourhand.request')
+    return request and old.options and not old.new and request == meta_value(meta_in(old.options), 'hourhand.request')
+  end
+
+  -- Decides about a job without on_conflict.
+  local function decide_repeat(job, old, field)
+    if is_same_request(job, old) then
+      return 'kept', job.id, old
+    end
+
+    local summary = old.summary or summary_of(old.record or redis.call('HGET', KEY.jobs, old.rid), old.letter, old.marks)
+    local is_recalled = old.lease and string.find(redis.call('HGET', KEY.recalls, old.rid) or '', ' c$')
+    local answer = answer_to_repeat(job, old.letter, is_recalled or old.marks and old.marks.cancelling, summary)
+    if answer == 'created' and not old.lasting then
+      return succeed(job, old, field)
+    end
+    return answer == 'kept' and 'kept' or 'conflict', job.id, old
+  end
+
   local function decide(job)
     local old, field = nil, nil
     if job.id ~= '' then
@@ -284,9 +313,9 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     if event_takes and not event_follows then
       return create(job, field)
     elseif not old or event_takes or takes_id(job, old) then
-      local earlier = old and job.id_rule ~= 'take_unordered' and follows(old)
-      job.options = earlier and options_with(job.options, 'hourhand.follows', earlier) or job.options
-      return create(job, field)
+      return succeed(job, old, field)
+    elseif job.on_conflict == '' then
+      return decide_repeat(job, old, field)
     end
     local is_same = not old.kind or string.gsub(old.kind, '%.%-$', '') == job.lane.serves
     if is_same and job.on_conflict == 'keep' then

@@ -49,6 +49,8 @@ local function finish(lane, job, past, state, policy)
   past.marks.cancelling, past.marks.dying = nil, nil
   if state == 'x' then
     past.marks.cancelled_us = NOW_US
+  elseif state == 'd' then
+    past.marks.dead_us = NOW_US
   end
   local batch = finish_batch(lane, state, policy)
   if policy.nothing and not is_spared(lane, state, job.rid) then
@@ -59,7 +61,7 @@ local function finish(lane, job, past, state, policy)
     hdel(KEY.jobs, job.rid)
     hdel(KEY.past, job.rid)
     drop_logs(job.rid)
-    batch.ids = batch.ids + drop_id(job.queue, job.id, job.rid, state, past.due, past.forget)
+    batch.ids = batch.ids + drop_id(job.queue, job.id, job.rid, state, past.due, past.forget, past.marks)
     return false
   end
   local bytes, attached = job_bytes(job, past)

@@ -137,10 +137,6 @@ local function event_takes_id(record, holder)
     return true, false
   end
 
-  local function kind_and_payload(text)
-    local _, queue, kind, _, _, _, _, payload_at = string.match(text, RECORD_HEADER .. '\31()')
-    return queue and string.gsub(kind == '' and queue or kind, '%.%-$', ''), string.sub(text, payload_at or 1)
-  end
   local kind, payload = kind_and_payload(record)
   local holder_kind, holder_payload = kind_and_payload(holder)
   local holder_name = record_value(holder, 'hourhand.event')

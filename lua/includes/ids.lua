@@ -7,6 +7,7 @@
 --- @include past
 --- @include record
 --- @include holders
+--- @include repeats
 
 local ID_COST = 200
 -- Remembered ids by the time at which they are forgotten. When there are too many, those that clients have generated go
@@ -22,9 +23,9 @@ local function memory_of(field)
 end
 
 -- Stages a remembered id for a job whose record is removed.
-local function remember(field, state, due, forget)
+local function remember(field, state, due, forget, summary)
   local memory = memory_of(field)
-  hset(KEY.ids, field, '~' .. state .. ' ' .. due .. ' ' .. forget)
+  hset(KEY.ids, field, '~' .. state .. ' ' .. due .. ' ' .. forget .. (summary ~= '' and ' ' .. summary or ''))
   -- An older job of this id may still be listed there.
   if not redis.call('ZSCORE', memory.key, field) then
     hincr(KEY.meta, memory.bytes, 2 * #field + ID_COST)
@@ -42,8 +43,9 @@ local function forget_id(memory, field)
   end
 end
 
--- Stages what becomes of an explicit id when the record goes: it is remembered until `forget`, or freed.
-local function drop_id(queue, id, rid, state, due, forget)
+-- Stages what becomes of an explicit id when the record goes: it is remembered until `forget`, or freed. `marks` are those of
+-- a past that is not stored.
+local function drop_id(queue, id, rid, state, due, forget, marks)
   if id == '' then
     return 0
   end
@@ -52,7 +54,8 @@ local function drop_id(queue, id, rid, state, due, forget)
     return 0
   end
   if state and tonumber(forget) > NOW_MS then
-    remember(field, state, due, forget)
+    marks = marks or marks_of(redis.call('HGET', KEY.past, rid))
+    remember(field, state, due, forget, summary_of(redis.call('HGET', KEY.jobs, rid), state, marks))
     return 1
   end
   hdel(KEY.ids, field)
@@ -92,7 +95,7 @@ end
 -- The job that has an id, by the id's entry in the index; nil when it is free. `state` is that of a finished job, nil
 -- for one that waits or runs. `rid` is nil once the record is gone.
 local function owner_of(value)
-  local state, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
+  local state, due, forget = entry_remembered(value)
   if state then
     return tonumber(forget) > NOW_MS and { state = ENDED[state], due = due, forget = forget } or nil
   elseif redis.call('HEXISTS', KEY.jobs, value) == 0 then

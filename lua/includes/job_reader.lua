@@ -94,6 +94,10 @@ local function new_job_reader(lanes, key_lines, now_ms)
     elseif deadline and not (check.whole(deadline, 0, DELAY_MAX) or check.whole(string.match(deadline, '^@(.*)') or '', 0, DUE_MAX)) then
       invalid(index, 'invalid hourhand.deadline: expected milliseconds, at most 100 years, or @ and milliseconds since 1970')
     end
+    -- NewJob::conflict_rule in runner/crates/core/src/job.rs has the same rule.
+    if job.on_conflict == '' and (id_until or meta_value(meta, 'hourhand.after_batch')) then
+      job.on_conflict = 'keep'
+    end
     job.latest = tonumber(latest or '')
     if latest and (job.on_conflict == 'replace' or job.on_conflict == 'reschedule') then
       job.due = math.min(job.due, job.accepted + job.latest)
@@ -144,9 +148,7 @@ local function new_job_reader(lanes, key_lines, now_ms)
     if lane.keyed or (meta ~= '' and string.find(meta, '"hourhand.', 1, true)) then
       read_own(index, job, meta)
     end
-    if job.on_conflict == '' then
-      job.on_conflict = 'keep'
-    elseif not CONFLICTS[job.on_conflict] then
+    if job.on_conflict ~= '' and not CONFLICTS[job.on_conflict] then
       invalid(index, 'invalid on_conflict: expected keep, replace, reschedule or reject')
     end
     if #job.payload > PAYLOAD_MAX then

@@ -14,6 +14,19 @@ local function record_parse(rid, text)
   }
 end
 
+-- The kind of a record without the mark of a lane for keys, and its payload; nothing for a damaged record.
+local function kind_and_payload(text)
+  local queue, kind, at = string.match(text, '^%d*\31([^\31]*)\31([^\31]*)\31' .. string.rep('[^\31]*\31', 4) .. '()')
+  if queue then
+    return (string.gsub(kind == '' and queue or kind, '%.%-$', '')), string.sub(text, at)
+  end
+end
+
+-- The state, due time, time to forget and summary in an entry of `ids`; nil unless the id is only remembered. The summary may be ''.
+local function entry_remembered(entry)
+  return string.match(entry, '^~(%a) (%d+) (%d+) ?(%S*)$')
+end
+
 -- The record id in an entry of `ids`; nil if the entry has none.
 local function entry_record(entry)
   return entry and #entry == 14 and string.match(entry, '^%d+$') or nil

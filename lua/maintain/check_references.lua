@@ -56,13 +56,13 @@ end
 
 local function sift_id(field, value)
   local place, id = 'id ' .. field, string.match(field, '^[^/]*/(.*)$')
-  local state, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
+  local state, due, forget, summary = entry_remembered(value)
   local rid = not forget and entry_record(value)
   local text = rid and redis.call('HGET', KEY.jobs, rid)
   local job = text and record_parse(rid, text)
   if forget then
     if not redis.call('ZSCORE', KEY.memory, field) and not redis.call('ZSCORE', KEY.made, field) then
-      remember(field, state, due, forget)
+      remember(field, state, due, forget, summary)
       found('unlisted-id', place, 'it would be remembered for ever', 'it will be forgotten')
     end
   elseif not (job and job.id ~= '' and job.queue .. '/' .. job.id == field) then

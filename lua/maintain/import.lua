@@ -107,12 +107,12 @@ function put.j(lane, rid, record, past_of_job, ended_ms, progress, marks, id_fro
   return true
 end
 
-function put.i(queue, id, state, due, forget)
+function put.i(queue, id, state, due, forget, summary)
   if owner_with_record(queue .. '/' .. id) then
     return false
   end
   note_lookalike(id)
-  remember(queue .. '/' .. id, state, due, forget)
+  remember(queue .. '/' .. id, state, due, forget, summary)
   return true
 end
 

@@ -131,6 +131,23 @@ function steps.finished(cursor, name)
   return { next_cursor, 0 }
 end
 
+-- Early versions gave a batch no record. The cursor is `b/` and the name of the last batch, or 0.
+function steps.batches(cursor)
+  local gate = cursor == '0' and 'b/' or cursor
+  for _ = 1, RECORD_COUNT do
+    local place = redis.call('ZRANGEBYLEX', KEY.places, '[' .. gate .. ' ', '(b0', 'LIMIT', 0, 1)[1]
+    if not place then
+      return { '0', 0 }
+    end
+    gate = string.match(place, '^[^\31]*')
+    if redis.call('HEXISTS', KEY.gates, 'r' .. gate) == 0 then
+      redis.call('HSET', KEY.gates, 'r' .. gate, 'o 0 0 0 0')
+      redis.call('ZADD', KEY.rests, NOW_US, gate)
+    end
+  end
+  return { gate, 0 }
+end
+
 -- Version 0.3 kept open alerts in the bucket of charts.
 function steps.alerts()
   local charts = bucket_open('hourhand.charts', PREFIX .. 'state:hourhand.charts')

@@ -8,6 +8,7 @@
 --- @include arguments
 --- @include clock
 --- @include flush
+--- @include record
 --- @include ids
 
 local reply, seen = {}, {}
@@ -16,7 +17,7 @@ while arguments.remain() do
   local field = queue .. '/' .. id
   local value = not seen[field] and redis.call('HGET', KEY.ids, field)
   seen[field] = true
-  local forget = value and string.match(value, '^~%a %d+ (%d+)$')
+  local _, _, forget = entry_remembered(value or '')
   reply[#reply + 1] = forget and tonumber(forget) > NOW_MS and 1 or 0
   for _, memory in ipairs(forget and MEMORIES or {}) do
     if redis.call('ZSCORE', memory.key, field) then

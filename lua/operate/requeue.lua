@@ -2,8 +2,8 @@
 -- requeue: makes finished jobs new, and scheduled ones due now (see includes/requeue.lua).
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
--- ARGV  bytes_max, lanes, the message of the events, the time by which jobs must have died (empty for jobs in any
---       state), then lane and record id of each job
+-- ARGV  bytes_max, lanes, the message of the events, which jobs (empty for all, `not_completed`, or the time by which
+--       they must have died), then lane and record id of each job
 -- Returns for each job done, asked, notfound, or the state that does not allow it; may stop early (each_job)
 --- @include globals
 --- @include arguments
@@ -24,10 +24,11 @@
 local bytes_max = arguments.number()
 local lanes = lanes_read(arguments)
 local message = arguments.text()
-local dead_until = arguments.number()
+local which = arguments.text()
+local dead_until = tonumber(which)
 
 local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
-  if dead_until and not has_died(job, lane, dead_until) then
+  if dead_until and not has_died(job, lane, dead_until) or which == 'not_completed' and job.letter == 'c' then
     return job_state(job)
   elseif job_is_held(job) then
     job_recall(job, 'r')

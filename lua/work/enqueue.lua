@@ -21,7 +21,7 @@
 --          traceparent or ''
 --          meta: '' or a JSON array of pairs of strings
 --          source
---          on_conflict: keep, replace, reschedule, reject or ''
+--          on_conflict: keep, replace, reschedule, reject, or '' to drop only a true repeat
 --          payload
 --        A job with a key has it in its metadata, as `hourhand.ordering_key` or `hourhand.limit_key`. It waits in a lane
 --        of its own: that of its kind with `.-` behind the name. So does a job with `hourhand.after_batch`, which starts
@@ -50,6 +50,8 @@ if PROTOCOL == '2' then
 end
 local PREFIX = string.match(KEY.seq or '', '^(.*:{[^}]*}:)seq$')
 KEY.wake = PREFIX and PREFIX .. 'wake'
+-- It is only read, and only when a job repeats one that a runner has.
+KEY.recalls = PREFIX and PREFIX .. 'recalls'
 
 --- @include clock
 --- @include limits

@@ -79,7 +79,7 @@ local function find(offer)
   local job, same = with_id(offer, offer.rid)
   local value = not same and redis.call('HGET', KEY.ids, offer.field)
   if value then
-    local due, forget = string.match(value, '^~%a (%d+) (%d+)$')
+    local _, due, forget = entry_remembered(value)
     if forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due) then
       return nil, true
     elseif not forget then

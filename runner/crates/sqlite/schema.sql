@@ -68,7 +68,7 @@ CREATE TABLE ids (
   ns        INTEGER NOT NULL,
   state     TEXT,
   due_ms    INTEGER,
-  forget_ms INTEGER, anchor INTEGER NOT NULL DEFAULT 0,
+  forget_ms INTEGER, anchor INTEGER NOT NULL DEFAULT 0, summary TEXT,
   PRIMARY KEY (queue, id)
 ) STRICT, WITHOUT ROWID;
 

@@ -27,11 +27,13 @@ pub trait Job: Sized {
 }
 
 /// What an enqueue does if another job has its id.
+///
+/// By default, a repeat of that job is dropped, a job that was cancelled before its start gives way, and anything else fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum OnConflict {
-    /// Succeeds, and changes nothing. This is the default.
+    /// Succeeds, and changes nothing. This is the default with [`id_until`](NewJob::id_until).
     Keep,
     /// Fails, and changes nothing.
     Reject,

@@ -1,4 +1,4 @@
-//! Repeated requests with an `Idempotency-Key`.
+//! Repeated requests with an `Idempotency-Key`, or with their age.
 
 use std::thread;
 
@@ -13,6 +13,7 @@ use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_repeat_makes_no_second_job_and_a_reused_key_is_refused
+    a_reopened_order_gets_its_job_but_a_late_repeat_does_not
 }
 
 fn post_to(api: &ApiClient, path: &str, key: &str, body: &str) -> ApiResponse {
@@ -235,4 +236,26 @@ fn a_repeat_makes_no_second_job_through_the_spool() {
         (local.get("/v1/jobs/last").status == 200).then_some(())
     });
     assert_eq!(here.all_jobs(&["--kind", "a"]).len(), 2);
+}
+
+fn a_reopened_order_gets_its_job_but_a_late_repeat_does_not(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (_runner, api) = runner_with_api(&here, &[]);
+    let enqueue = |payload: u32, age: &str| {
+        let job = json!({"kind": "echo", "id": "order-41", "delay": "30m", "payload": payload});
+        let headers = [("Content-Type", "application/json"), ("Hourhand-Age", age)];
+        api.send("POST", "/v1/jobs", &headers, Some(&job.to_string()))
+            .status
+    };
+
+    assert_eq!(
+        [enqueue(1, "0"), enqueue(1, "0"), enqueue(2, "0")],
+        [201, 200, 409]
+    );
+    here.json(&["job", "cancel", "order-41"]);
+    assert_eq!(
+        [enqueue(1, "600000"), enqueue(1, "soon"), enqueue(2, "0")],
+        [200, 400, 201]
+    );
 }

@@ -373,6 +373,13 @@ macro_rules! conformance {
                 stepwise_purge_spares_jobs_enqueued_after_its_first_step;
             operate::removal:
                 a_purge_unblocks_none_of_its_jobs;
+            work::repeats:
+                without_on_conflict_an_id_drops_only_a_true_repeat
+                a_call_that_began_before_the_end_changes_nothing
+                a_job_that_is_being_cancelled_is_no_repeat
+                a_repeated_request_does_not_undo_a_cancel
+                any_job_of_its_kind_repeats_a_hand_over
+                two_retries_run_a_job_once;
             operate::ids:
                 an_id_is_its_jobs_until_some_time_after_its_end
                 a_job_whose_id_a_newer_one_has_is_found_by_its_record

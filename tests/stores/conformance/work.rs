@@ -15,6 +15,7 @@ pub mod offer;
 pub mod outbox_rows;
 pub mod progress;
 pub mod reclaim;
+pub mod repeats;
 pub mod retention;
 pub mod retention_bytes;
 pub mod retention_dead;

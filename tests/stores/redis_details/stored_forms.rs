@@ -1,9 +1,10 @@
 //! The migration of forms that earlier releases stored, and that no recorded store has.
 
-use hourhand_core::job::{JobState, Mark, NewJob};
+use hourhand_core::job::{JobState, Mark, NewJob, facts};
 use hourhand_redis::{MigrationStart, RedisMigration};
 use hourhand_store::{
-    FindJobs, IdRetention, JobIdReservationStore, RepairStore, SettleReply, Settlement,
+    EnqueueDisposition, EnqueueJobs, FindJobs, IdRetention, JobIdReservationStore, RepairStore,
+    SettleReply, Settlement,
 };
 use redis::Commands;
 
@@ -239,5 +240,56 @@ async fn a_finished_job_that_version_0_1_listed_under_its_queue_moves_to_its_kin
 
     assert_eq!(client.zcard(key("done:shop:a:d")), Ok(1));
     assert_eq!(state(store, &id).await, JobState::Dead);
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_remembered_id_without_a_summary_keeps_and_an_old_cancel_gives_way() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+
+    for (text, summary, expected) in [
+        ("of 0.6", "", EnqueueDisposition::Kept),
+        (
+            "cancelled",
+            " 1000.0.0123456789abcdef",
+            EnqueueDisposition::Created,
+        ),
+    ] {
+        let entry = format!("~x 1 9000000000000{summary}");
+        let () = fixture
+            .client()
+            .hset(key("ids"), format!("a/{text}"), entry)
+            .expect("set");
+
+        let spooled = NewJob {
+            age_ms: 60_000,
+            ..job_with_id("a", text)
+        };
+        let replies = store.enqueue(&[spooled]).await.expect("an answer");
+        assert_eq!(replies[0].disposition, expected, "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_without_a_record_gets_one() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    for batch in ["night", "night 2"] {
+        let mut member = job("a");
+        facts::set(&mut member.meta, facts::META_BATCH, batch.to_owned());
+        enqueue_one(store, &member).await;
+    }
+    let gates = key("gates").replacen(':', ":keyed:", 1);
+    let mut client = fixture.client();
+    let () = client.del(&gates).expect("removed");
+
+    migrate(&fixture).await;
+
+    assert_eq!(client.hlen(&gates), Ok(2));
+    assert_eq!(
+        client.hget(&gates, "rb/night 2"),
+        Ok("o 0 0 0 0".to_owned())
+    );
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }

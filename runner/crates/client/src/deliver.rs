@@ -111,8 +111,8 @@ pub(super) fn prepare_first_send(jobs: &[NewJob]) -> Vec<JobToSend> {
     pending
 }
 
-/// The sources of the `others` that have the queue and id of `job`. Jobs with `keep` don't count on
-/// either side, because their sources have no unique mark.
+/// The sources of the `others` that have the queue and id of `job`. Only those count whose sources have a unique mark.
+/// A job with `keep` needs none.
 fn sources_with_same_id(job: &NewJob, others: &[NewJob]) -> Vec<String> {
     if job.on_conflict == OnConflict::Keep {
         return Vec::new();
@@ -121,7 +121,7 @@ fn sources_with_same_id(job: &NewJob, others: &[NewJob]) -> Vec<String> {
     others
         .iter()
         .filter(|other| other.queue == job.queue && other.id == job.id)
-        .filter(|other| other.on_conflict != OnConflict::Keep)
+        .filter(|other| !other.on_conflict.drops_repeats())
         .map(|other| other.source.clone())
         .collect()
 }
@@ -267,6 +267,8 @@ async fn find_earlier_enqueue(
     let job = &item.job;
     let needs_lookup = match job.on_conflict {
         OnConflict::Keep => false,
+        // A later job may have replaced its payload.
+        OnConflict::Unset => !item.later_sources.is_empty(),
         OnConflict::Reject => item.may_be_stored,
         OnConflict::Replace | OnConflict::Reschedule => {
             item.may_be_stored || !item.later_sources.is_empty()
@@ -278,12 +280,13 @@ async fn find_earlier_enqueue(
     };
 
     // The source identifies a job, because `prepare` has added a unique mark to it.
+    let has_mark = job.on_conflict != OnConflict::Unset;
     let is_this_or_later =
-        |source: &String| *source == job.source || item.later_sources.contains(source);
+        |source: &String| has_mark && *source == job.source || item.later_sources.contains(source);
     match store.find(&job.queue, id).await? {
         Some(holder) if is_this_or_later(&holder.job.source) => Ok(EarlierEnqueueOutcome::Stored),
         Some(holder) if !holder.state.is_finished() => Ok(EarlierEnqueueOutcome::NotStored),
-        _ if item.may_be_stored => Ok(EarlierEnqueueOutcome::MayHaveRun),
+        _ if has_mark && item.may_be_stored => Ok(EarlierEnqueueOutcome::MayHaveRun),
         _ => Ok(EarlierEnqueueOutcome::NotStored),
     }
 }

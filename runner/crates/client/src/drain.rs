@@ -373,15 +373,15 @@ fn min_batch_size(page: &[WaitingSpoolRow]) -> usize {
     min_size
 }
 
-/// The rows of jobs that the store cannot have yet, and that are unsafe to send twice because their
-/// `on_conflict` is not `keep`.
+/// The rows of jobs that the store cannot have yet, and that are unsafe to send twice because of their
+/// `on_conflict`.
 fn rows_needing_mark(
     keys: &[SpoolRowKey],
     pending: &[JobToSend],
 ) -> impl Iterator<Item = SpoolRowKey> {
     keys.iter()
         .zip(pending)
-        .filter(|(_, item)| !item.may_be_stored && item.job.on_conflict != OnConflict::Keep)
+        .filter(|(_, item)| !item.may_be_stored && !item.job.on_conflict.drops_repeats())
         .map(|(key, _)| key.clone())
 }
 

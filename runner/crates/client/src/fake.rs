@@ -167,7 +167,8 @@ fn insert_or_resolve_conflict(stored: &mut Vec<NewJob>, job: &NewJob) -> Enqueue
     };
 
     match job.on_conflict {
-        OnConflict::Keep => EnqueueDisposition::Kept,
+        OnConflict::Unset if stored[index].payload != job.payload => EnqueueDisposition::Conflict,
+        OnConflict::Unset | OnConflict::Keep => EnqueueDisposition::Kept,
         OnConflict::Replace => {
             stored.remove(index);
             stored.push(job.clone());

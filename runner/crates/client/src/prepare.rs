@@ -1,7 +1,7 @@
 //! Prepares a job for its first send, so that a repeat can be recognised.
 //!
 //! Every job gets an id, and the store answers `kept` to a repeat. The store's own token for repeats lives for seconds,
-//! an outage for hours. Jobs with another `on_conflict` than `keep` would replace or reject themselves. They also get a
+//! an outage for hours. Jobs with `replace`, `reschedule` or `reject` would meet themselves. They also get a
 //! unique mark in their source, by which `deliver` finds them.
 
 use hourhand_core::job::{NewJob, OnConflict};
@@ -29,7 +29,7 @@ fn add_id_or_mark(mut job: NewJob) -> Result<NewJob, StoreError> {
         job.on_conflict = OnConflict::Keep;
     }
 
-    if job.on_conflict != OnConflict::Keep {
+    if !job.on_conflict.drops_repeats() {
         let mark = format!("{MARK_PREFIX}{}", random_text(MARK_RANDOM_CHARS)?);
         let source = std::mem::take(&mut job.source);
         job.source = capped(source, SOURCE_BYTES_MAX - mark.len()) + &mark;

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
+use crate::job::NewJob;
 pub use crate::job::StoredProgress;
 pub use crate::job::facts::{META_DEPTH, META_PARENT};
-use crate::job::{NewJob, OnConflict};
 use crate::names::Name;
 
 /// Longest key of a state entry, in bytes.
@@ -181,7 +181,7 @@ impl HandlerEffects {
             child
                 .validate()
                 .map_err(|text| format!("job {index} to enqueue: {text}"))?;
-            if child.id.is_none() || child.on_conflict != OnConflict::Keep || child.age_ms != 0 {
+            if child.id.is_none() || !child.on_conflict.drops_repeats() || child.age_ms != 0 {
                 return Err(format!(
                     "job {index} to enqueue: expected an id, to keep what has it already, and no age"
                 ));
@@ -278,6 +278,7 @@ pub fn whole_number(value: Option<&[u8]>) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::job::OnConflict;
 
     #[test]
     fn a_whole_number_is_digits_and_fits_64_bits() {

@@ -139,8 +139,11 @@ spelled! {
     /// What to do when the id exists in the queue.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub enum OnConflict: Serialize, Deserialize {
-        /// Keep the existing job, and report that it exists.
+        /// The job names no rule. A true repeat is dropped, and the id of a job that was cancelled before its start is free.
+        /// Anything else is a conflict.
         #[default]
+        Unset = "",
+        /// Keep the existing job, and report that it exists.
         Keep = "keep",
         /// The new job takes the old one's place; only while that is scheduled or ready.
         Replace = "replace",
@@ -151,11 +154,21 @@ spelled! {
     }
 }
 
+impl OnConflict {
+    /// The rules that a job can name.
+    pub const NAMED: [Self; 4] = [Self::Keep, Self::Replace, Self::Reschedule, Self::Reject];
+
+    /// Whether the store answers `kept` when it gets the same job twice.
+    pub fn drops_repeats(self) -> bool {
+        matches!(self, Self::Unset | Self::Keep)
+    }
+}
+
 impl FromStr for OnConflict {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
+        words::named(&Self::NAMED, Self::as_str, text).ok_or_else(|| {
             format!(
                 "invalid value {}: expected keep, replace, reschedule or reject",
                 quote_truncated(text)
@@ -215,7 +228,19 @@ impl NewJob {
             meta: Vec::new(),
             traceparent: None,
             source: String::new(),
-            on_conflict: OnConflict::Keep,
+            on_conflict: OnConflict::Unset,
+        }
+    }
+
+    /// The rule that applies. `keep` is the default with `id_until`, which merges different jobs on purpose, and for the last job
+    /// of a batch, whose payload the store overwrites. lua/includes/job_reader.lua has the same rule.
+    pub fn conflict_rule(&self) -> OnConflict {
+        let facts = self.facts();
+        let keeps_by_default = facts.id_until().is_some() || facts.after_batch().is_some();
+
+        match self.on_conflict {
+            OnConflict::Unset if keeps_by_default => OnConflict::Keep,
+            rule => rule,
         }
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod held_slots;
 pub mod logs;
 pub mod outbox_rows;
 pub mod recovery;
+pub mod repeats;
 pub(crate) mod retention;
 pub mod session;
 pub(crate) mod settlement;

@@ -152,7 +152,7 @@ impl FakeRunner {
     }
 
     pub(super) fn cancel(&self, target: &Target) -> Result<CancelAnswer, ClientError> {
-        let result = match self.store().find(target)? {
+        let result = match self.store().find_to_change(target)? {
             Some(job) if matches!(job.state, FakeState::Waiting | FakeState::Cancelled) => {
                 job.state = FakeState::Cancelled;
                 CancelResult::Cancelled
@@ -171,7 +171,7 @@ impl FakeRunner {
         due: Due,
     ) -> Result<RescheduleResult, ClientError> {
         let mut store = self.store();
-        let Some(job) = store.find(target)? else {
+        let Some(job) = store.find_to_change(target)? else {
             return Ok(RescheduleResult::NotFound);
         };
         if job.state != FakeState::Waiting {
@@ -236,16 +236,35 @@ impl fmt::Debug for FakeRunner {
 impl FakeStore {
     /// The newest job with the id.
     fn find(&mut self, target: &Target) -> Result<Option<&mut FakeJob>, ClientError> {
+        self.find_newest(target, false)
+    }
+
+    /// For a cancel or a reschedule, finished jobs in other queues don't count.
+    fn find_to_change(&mut self, target: &Target) -> Result<Option<&mut FakeJob>, ClientError> {
+        self.find_newest(target, true)
+    }
+
+    fn find_newest(
+        &mut self,
+        target: &Target,
+        prefers_waiting: bool,
+    ) -> Result<Option<&mut FakeJob>, ClientError> {
         let is_in_queue = |job: &FakeJob| {
             target
                 .queue
                 .as_ref()
                 .is_none_or(|queue| queue == job.queue())
         };
+        let has_id = |job: &FakeJob| job.id == target.id && is_in_queue(job);
+        let any_waits = prefers_waiting
+            && self
+                .jobs
+                .iter()
+                .any(|job| has_id(job) && job.state == FakeState::Waiting);
         let mut matching = self
             .jobs
             .iter_mut()
-            .filter(|job| job.id == target.id && is_in_queue(job));
+            .filter(|job| has_id(job) && (!any_waits || job.state == FakeState::Waiting));
 
         let Some(newest) = matching.next_back() else {
             return Ok(None);
@@ -258,7 +277,14 @@ impl FakeStore {
 
     fn add(&mut self, checked: &CheckedJob<'_>) -> Enqueued {
         let fields = &checked.job.fields;
-        let rule = checked.job.on_conflict.unwrap_or(OnConflict::Keep);
+        let keeps_by_default = checked.is_event
+            || ["hourhand.id_until", "hourhand.after_batch"]
+                .iter()
+                .any(|key| fields.meta_value(key).is_some());
+        let rule = checked
+            .job
+            .on_conflict
+            .or(keeps_by_default.then_some(OnConflict::Keep));
 
         let target = Target::new(&checked.id).queue(fields.queue_or_default());
         if let Ok(Some(existing)) = self.find(&target)
@@ -330,21 +356,33 @@ impl FakeJob {
         self.fields.meta_value(key)
     }
 
-    fn holds_id_against(&self, rule: OnConflict) -> bool {
+    fn holds_id_against(&self, rule: Option<OnConflict>) -> bool {
         let frees_id = matches!(
             self.meta("hourhand.id_until"),
             Some("started" | "ended" | "0")
         );
-        let ignores_ended_job = matches!(rule, OnConflict::Replace | OnConflict::Reschedule);
+        let ignores_ended_job = match rule {
+            None => self.state == FakeState::Cancelled,
+            Some(rule) => matches!(rule, OnConflict::Replace | OnConflict::Reschedule),
+        };
 
         self.state == FakeState::Waiting || !(frees_id || ignores_ended_job)
     }
 
-    fn resolve_conflict(&mut self, new: &JobFields, rule: OnConflict) -> EnqueueResult {
+    fn resolve_conflict(&mut self, new: &JobFields, rule: Option<OnConflict>) -> EnqueueResult {
         if self.kind() != new.kind {
             return EnqueueResult::Conflict;
         }
 
+        let Some(rule) = rule else {
+            let is_repeat =
+                self.fields.payload == new.payload && !matches!(self.state, FakeState::Dead(_));
+            return if is_repeat {
+                EnqueueResult::Kept
+            } else {
+                EnqueueResult::Conflict
+            };
+        };
         match rule {
             OnConflict::Keep => EnqueueResult::Kept,
             OnConflict::Reject => EnqueueResult::Conflict,

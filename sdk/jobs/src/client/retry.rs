@@ -67,11 +67,12 @@ impl Call<'_> {
 
         let mut backoff = BACKOFF_MIN;
         let mut maybe_done = false;
+        let mut age = None;
         loop {
             let path = (self.path)();
             let try_timeout = time_left().min(try_max);
             let failure = match transport
-                .send(&method, &path, self.body.clone(), try_timeout)
+                .send(&method, &path, self.body.clone(), age, try_timeout)
                 .await
             {
                 Ok(response) => match read(&response) {
@@ -95,6 +96,7 @@ impl Call<'_> {
             }
 
             sleep(pause).await;
+            age = Some(started.elapsed());
             backoff = BACKOFF_MAX.min(backoff * 2);
         }
     }

@@ -99,14 +99,16 @@ impl Transport {
         })
     }
 
+    /// `age` is the time since the first try, so that a repeat doesn't enqueue a job again that was cancelled since.
     pub(super) async fn send(
         &self,
         method: &Method,
         path: &str,
         body: Bytes,
+        age: Option<Duration>,
         timeout: Duration,
     ) -> Result<Response, NoResponse> {
-        match tokio::time::timeout(timeout, self.exchange(method, path, body)).await {
+        match tokio::time::timeout(timeout, self.exchange(method, path, body, age)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(NoResponse {
                 stage: failed_stage(&error),
@@ -124,6 +126,7 @@ impl Transport {
         method: &Method,
         path: &str,
         body: Bytes,
+        age: Option<Duration>,
     ) -> Result<Response, BoxError> {
         let mut request = Request::builder()
             .method(method)
@@ -132,6 +135,9 @@ impl Transport {
         if method == Method::POST {
             // Some proxies reject a POST without a length, even an empty one.
             request = request.header(CONTENT_LENGTH, body.len());
+        }
+        if let Some(age) = age {
+            request = request.header("Hourhand-Age", age.as_millis().to_string());
         }
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");

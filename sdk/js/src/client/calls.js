@@ -8,7 +8,7 @@ import { asEvent, dueOf, OPTIONS, toNewJob } from "../enqueue.js";
 import { refusable } from "../errors.js";
 import { asBytes, checkKeys, toId, toMs, toText, wrong } from "../values.js";
 
-/** @typedef {NewJob & {onConflict: string, json: string}} CheckedJob */
+/** @typedef {NewJob & {onConflict: string | undefined, json: string}} CheckedJob */
 /** @typedef {{id: string, queue: string | undefined, kind?: string, due?: NewJob["due"]}} Change A cancel, or a reschedule. */
 
 const JOB_OPTIONS = [...OPTIONS, "onConflict", "expiresIn", "atLatest", "traceparent"];
@@ -21,8 +21,8 @@ const LIFTED = /^hourhand\.(ordering_key|limit_key|batch|after_batch|(id_until|d
  */
 export function checkedJob(kind, payload, options, more = []) {
   checkKeys("options of enqueue", options, [...JOB_OPTIONS, ...more]);
-  const { onConflict = "keep", expiresIn, atLatest, traceparent } = options;
-  if (!["keep", "reject", "replace", "reschedule"].includes(onConflict)) {
+  const { onConflict, expiresIn, atLatest, traceparent } = options;
+  if (onConflict !== undefined && !["keep", "reject", "replace", "reschedule"].includes(onConflict)) {
     throw wrong("onConflict", '"keep", "reject", "replace" or "reschedule"', onConflict);
   }
   for (const option of /** @type {const} */ (["onConflict", "idUntil", "atLatest"])) {

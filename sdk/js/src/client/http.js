@@ -64,12 +64,15 @@ export class Http {
     if (signal !== undefined && !(signal instanceof AbortSignal)) throw wrong("signal", "an AbortSignal", signal);
     // Many calls can share one signal, and each removes its listener.
     if (signal) setMaxListeners(Infinity, signal);
-    const end = performance.now() + timeMs;
+    const start = performance.now();
+    const end = start + timeMs;
+    /** @type {number | undefined} */
+    let ageMs;
     let maybeDone = call.maybeDone ?? false;
     for (let pauseMs = 100; !signal?.aborted; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
       // A request that can't be repeated gets all the time.
       const tryMs = call.isUnsafe ? TIMER_MS_MAX : TRY_MS_MAX + (call.waitMs ?? 0);
-      const tried = await this.#try(call, Math.min(tryMs, end - performance.now()));
+      const tried = await this.#try(call, Math.min(tryMs, end - performance.now()), ageMs);
       if ("json" in tried) return tried;
       maybeDone ||= tried.maybeDone && call.method === "POST";
       if (signal?.aborted) break;
@@ -80,18 +83,26 @@ export class Http {
         throw new RequestError(tried.why, { ids, status: tried.status, maybeDone, ...cause });
       }
       await pause(afterMs, signal);
+      ageMs = Math.floor(performance.now() - start);
     }
     throw new RequestError("the call was aborted", { ids, maybeDone, cause: signal?.reason });
   }
 
-  /** @type {(call: Call, ms: number) => Promise<Answer | Failure>} */
-  async #try({ method, path, body = null, isAnswer, signal }, ms) {
+  /**
+   * `ageMs` is the time since the first try, so that a repeat doesn't enqueue a job again that was cancelled since.
+   * @type {(call: Call, ms: number, ageMs: number | undefined) => Promise<Answer | Failure>}
+   */
+  async #try({ method, path, body = null, isAnswer, signal }, ms, ageMs) {
     const controller = new AbortController();
     const abort = () => controller.abort(new Error(`timeout after ${Math.ceil(ms)} ms`));
     const timer = setTimeout(abort, Math.max(ms, 0));
     signal?.addEventListener("abort", abort);
     try {
-      const headers = { authorization: `Bearer ${this.#token}`, ...(body && { "content-type": "application/json" }) };
+      const headers = {
+        authorization: `Bearer ${this.#token}`,
+        ...(body && { "content-type": "application/json" }),
+        ...(ageMs !== undefined && { "hourhand-age": String(ageMs) }),
+      };
       const send = this.#fetch;
       const response = await send(this.#url + path(), {
         method,

@@ -3,6 +3,7 @@
 /** @import { CancelDetails, Rescheduled, ResultOptions } from "../../types/client.js" */
 /** @import { FakeClientOptions, FakeJob } from "../../types/testing.js" */
 /** @import { Change, CheckedJob } from "../client/calls.js" */
+import { isDeepStrictEqual } from "node:util";
 import { missesDeadline } from "../checks.js";
 import { checkedJobs, checkedReschedule, checkedTarget } from "../client/calls.js";
 import { Client, POST } from "../client/client.js";
@@ -98,7 +99,7 @@ export class FakeClient extends Client {
   #apply(rows) {
     for (const row of rows) {
       if ("json" in row) {
-        this.#add(row, true);
+        this.#add({ ...row, onConflict: row.onConflict ?? "keep" }, true);
         continue;
       }
       // The runner refuses a row that can mean several jobs, after the commit.
@@ -111,14 +112,17 @@ export class FakeClient extends Client {
 
   /** @type {(job: CheckedJob, isRow?: boolean) => Enqueued} */
   #add(job, isRow = false) {
-    const { id, onConflict, due } = job;
+    const { id, due } = job;
+    const onConflict = job.onConflict ?? (keepsByDefault(job) ? "keep" : undefined);
     let entry = this.#find(job);
     const isWaiting = entry?.state === "waiting";
     const isFreed = entry?.job.meta.some(([key, value]) => key === "hourhand.id_until" && !(+value > 0));
+    const isRepeat = !onConflict && entry?.state !== "dead" && entry && isDeepStrictEqual(entry.job.payload, job.payload);
+    const givesWay = !onConflict && entry?.state === "cancelled";
     /** @type {Enqueued["result"]} */
-    let result = onConflict === "keep" && entry?.job.kind === job.kind ? "kept" : "conflict";
+    let result = (onConflict === "keep" || isRepeat) && entry?.job.kind === job.kind ? "kept" : "conflict";
     const changes = onConflict === "replace" || onConflict === "reschedule";
-    if (!entry || (!isWaiting && (changes || isFreed))) {
+    if (!entry || (!isWaiting && (changes || isFreed || givesWay))) {
       entry = { job, state: "waiting" };
       this.#entries.push(entry);
       result = "created";
@@ -137,7 +141,8 @@ export class FakeClient extends Client {
 
   /** @type {(change: Change) => Entry | undefined} */
   #change(change) {
-    const entry = this.#find(change);
+    const waiting = this.#all(change).filter(({ state }) => state === "waiting");
+    const entry = waiting.length === 1 ? waiting[0] : this.#find(change);
     if (entry?.state !== "waiting") return entry;
     if (entry.isRow) {
       const why = "a call of the client can overtake its row";
@@ -193,4 +198,9 @@ const conflict = (id, why) => new RequestError(`status 409: ${why}`, { ids: [id]
 /** @type {(ids: string[], options: Abortable | undefined) => void} */
 function checkAborted(ids, { signal } = {}) {
   if (signal?.aborted) throw new RequestError("the call was aborted", { ids, maybeDone: false, cause: signal.reason });
+}
+
+/** @type {(job: CheckedJob) => boolean} */
+function keepsByDefault({ meta }) {
+  return meta.some(([key]) => key === "hourhand.id_until" || key === "hourhand.after_batch");
 }

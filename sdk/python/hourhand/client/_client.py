@@ -211,12 +211,14 @@ class Client:
         is_safe: bool = True,
     ) -> T:
         """Repeats a request until `read` accepts an answer."""
-        deadline, pauses, maybe_done = monotonic() + self._timeout_s, _pauses(), False
+        began = monotonic()
+        deadline, pauses, maybe_done = began + self._timeout_s, _pauses(), False
+        age_ms: int | None = None
         # A repeat with little time would likely be cut off, and leave doubt.
         last_start = deadline - min(self._timeout_s / 2, 1)
         while True:
             end = min(deadline, monotonic() + _TRY_S) if is_safe else deadline
-            answer = self._connections.exchange("POST", target, body, end)
+            answer = self._connections.exchange("POST", target, body, end, age_ms)
             if (value := read(answer)) is not None:
                 return value
             maybe_done |= answer.maybe_done
@@ -226,6 +228,7 @@ class Client:
                 message = f"{which} {'may or may not have been' if maybe_done else 'was not'} {done}: {answer.why}"
                 raise RequestError(message, answer.status, maybe_done, [job.id for job in jobs])
             sleep(pause)
+            age_ms = int((monotonic() - began) * 1000)
 
     def _ended(self, job: Checked, timeout_s: float) -> Ended:
         """Waits for the end. A job that is missing may still be in the outbox table."""

@@ -89,13 +89,15 @@ class Connections:
 
     __del__ = close
 
-    def exchange(self, method: str, target: str, body: bytes, deadline: float) -> Answer:
+    def exchange(self, method: str, target: str, body: bytes, deadline: float, age_ms: int | None = None) -> Answer:
+        """`age_ms` is the time since the first try, so that a repeat doesn't revive a job that was cancelled since."""
         try:
             connection = self._kept() or self._connect(deadline)
         except OSError as error:
             is_transient = not isinstance(error, ssl.SSLCertVerificationError)
             return Answer(f"cannot connect to {self._url}: {error}", is_transient=is_transient)
-        head = f"{method} {self._prefix}{target} HTTP/1.1\r\n{self._headers}Content-Length: {len(body)}\r\n\r\n"
+        age = "" if age_ms is None else f"Hourhand-Age: {age_ms}\r\n"
+        head = f"{method} {self._prefix}{target} HTTP/1.1\r\n{self._headers}{age}Content-Length: {len(body)}\r\n\r\n"
         is_sent = is_reusable = False
         try:
             # A server may answer and close before it has read the whole request.

@@ -62,7 +62,9 @@ class FakeClient(Client):
         return found[-1] if found else None
 
     def _to_change(self, wanted: Checked) -> FakeJob | None:
-        job = self._find(wanted.id, wanted.keys.get("queue"))
+        queue = wanted.keys.get("queue")
+        waiting = [job for job in self._all(wanted.id, queue) if job.state == "waiting"]
+        job = waiting[0] if len(waiting) == 1 else self._find(wanted.id, queue)
         if job and job.state == "waiting" and job.is_row:
             raise AssertionError(
                 f"job {job.id} comes from the outbox, and a call of the client can overtake its row: "
@@ -97,11 +99,15 @@ class FakeClient(Client):
         return done
 
     def _add(self, checked: Checked, is_row: bool = False) -> Enqueued:
-        new, on_conflict = _fake_job(checked), checked.keys.get("on_conflict", "keep")
+        new = _fake_job(checked)
+        keeps_by_default = is_row or "hourhand.id_until" in new.meta or "hourhand.after_batch" in new.meta
+        on_conflict = checked.keys.get("on_conflict", "keep" if keeps_by_default else None)
         job = self._find(new.id, new.queue)
-        result: Result = "kept" if on_conflict == "keep" and job and job.kind == new.kind else "conflict"
+        is_repeat = not on_conflict and job and job.state != "dead" and job.payload_bytes == new.payload_bytes
+        gives_way = not on_conflict and job and job.state == "cancelled"
+        result: Result = "kept" if (on_conflict == "keep" or is_repeat) and job and job.kind == new.kind else "conflict"
         is_free = job and (changes_another(checked) or job.meta.get("hourhand.id_until") in ("started", "ended"))
-        if job is None or (job.state != "waiting" and is_free):
+        if job is None or (job.state != "waiting" and (is_free or gives_way)):
             job, result = new, "created"
             self.jobs.append(new)
         elif on_conflict == "replace" and job.kind == new.kind:

@@ -43,7 +43,7 @@ class JobOptions(TypedDict, total=False):
     expires_in: Duration | None
     """Like `deadline`, but only for the first attempt."""
     on_conflict: Literal["keep", "reject", "replace", "reschedule"] | None
-    """What happens if another job has the id. By default, "keep"."""
+    """What happens if another job has the id. By default, only a repeat of that job is dropped."""
     id_until: Literal["started", "ended"] | Duration | None
     """How long no other job can have the id."""
     at_latest: Duration | None

@@ -1,6 +1,7 @@
 //! The model's enqueue: which job gets an id, and how a debounce changes a waiting job.
 
 mod ids;
+mod repeats;
 
 use std::collections::BTreeSet;
 
@@ -162,6 +163,10 @@ impl StoreModel {
             return EnqueueDisposition::Created;
         }
 
+        if new_job.conflict_rule() == OnConflict::Unset {
+            return self.answer_to_repeat(new_job, key, reported);
+        }
+
         let job = self.jobs.get(key);
         let is_prefetched =
             job.is_some_and(|job| job.active_lease().is_some() && !job.is_running(now));
@@ -172,14 +177,14 @@ impl StoreModel {
 
         if job.is_some_and(|job| job.job.kind != new_job.kind) {
             self.coverage.add_if(
-                new_job.on_conflict == OnConflict::Keep,
+                new_job.conflict_rule() == OnConflict::Keep,
                 StoreRule::OtherKindConflicts,
             );
             return EnqueueDisposition::Conflict;
         }
 
         let can_change = job.is_some_and(|job| job.is_waiting() && !job.is_superseded);
-        match new_job.on_conflict {
+        match new_job.conflict_rule() {
             OnConflict::Keep => EnqueueDisposition::Kept,
             OnConflict::Replace if can_change => EnqueueDisposition::Replaced,
             OnConflict::Reschedule if can_change && self.could_start(key, new_job, now) => {

@@ -102,6 +102,8 @@ impl StoreModel {
         let id_expiry = finished.id_expiry;
         if id_expiry.hi > now.lo {
             let old = RetainedId {
+                job: job.job.clone(),
+                has_started: job.has_run,
                 state: finished.state,
                 due_ms,
                 id_expiry,

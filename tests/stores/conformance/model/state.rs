@@ -59,6 +59,8 @@ pub(super) struct QueueTotals {
 /// The id of a finished job whose record is gone.
 #[derive(Debug, Clone)]
 pub(super) struct RetainedId {
+    pub(super) job: Job,
+    pub(super) has_started: bool,
     pub(super) state: JobState,
     pub(super) due_ms: u64,
     pub(super) id_expiry: TimeWindow,

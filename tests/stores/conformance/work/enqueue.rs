@@ -677,7 +677,7 @@ pub async fn conflicts_of_kind_and_of_refusal_change_nothing<B: Fixture>(fixture
         },
     )
     .await;
-    for on_conflict in OnConflict::ALL {
+    for on_conflict in OnConflict::NAMED {
         let other_kind = NewJob {
             queue: name("q"),
             on_conflict,

@@ -367,7 +367,7 @@ pub struct EnqueuedOut<'a> {
     #[schemars(with = "schema::TimestampSchema")]
     due_at: String,
     /// `kept` means that another job has the id, and nothing was enqueued. `spooled` means that the job waits in the spool
-    /// until the store is available. A `conflict` under `keep` means that a job of another kind has the id: choose another id.
+    /// until the store is available. `conflict` means that another job has the id, and that this is an error.
     #[schemars(extend("enum" = ["created", "kept", "replaced", "rescheduled", "conflict", "spooled"]))]
     pub result: &'static str,
 }

@@ -21,8 +21,8 @@ use serde::Serialize;
 use super::actions;
 use super::exit::{ActionError, ExitCode};
 use super::find::{
-    describe_removed_job, earlier_job_warning, locate_job, missing_job_error, removed_job,
-    removed_jobs, state_word, superseded_warning,
+    describe_removed_job, earlier_job_warning, locate_job, missing_job_error, queue_of_unfinished,
+    removed_job, removed_jobs, state_word, superseded_warning,
 };
 use super::removal::{self, JobBlockingProperties, cancels_or_deletes};
 
@@ -133,7 +133,10 @@ async fn plan_store_calls(
 
 /// Whether a change runs jobs again.
 pub(super) fn requeues(change: JobChange) -> bool {
-    matches!(change, JobChange::Requeue | JobChange::RequeueDead(_))
+    matches!(
+        change,
+        JobChange::Requeue | JobChange::RequeueUnlessCompleted | JobChange::RequeueDead(_)
+    )
 }
 
 /// A job that the caller has named, once its queue is known.
@@ -211,7 +214,11 @@ async fn locate_changeable_jobs<'a>(
 ) -> Result<Vec<JobToChange<'a>>, ActionError> {
     let mut targets = Vec::new();
     for (answer_index, id) in ids {
-        let job = match locate_job(store, queue, id).await {
+        let own_queue = match change {
+            JobChange::Cancel(_) => queue_of_unfinished(store, queue, id).await?,
+            _ => queue.cloned(),
+        };
+        let job = match locate_job(store, own_queue.as_ref(), id).await {
             Ok(job) => job,
             Err(error) => {
                 answers[answer_index] = match error.code {
@@ -333,8 +340,10 @@ async fn answer_for_outcome<'a>(
             return answer_for_missing_job(store, change, Some(&job.queue), id).await;
         }
         JobChangeOutcome::Conflict(state) => {
+            let is_completed = state == JobState::Completed;
             let state = state_word(store, &job.queue, id, state).await;
             let message = match change {
+                JobChange::RequeueUnlessCompleted if is_completed => completed_text(id),
                 JobChange::RequeueDead(_) | JobChange::DeleteDead(_) => {
                     format!("{id} is {state}: expected a dead letter")
                 }
@@ -350,19 +359,34 @@ async fn answer_for_outcome<'a>(
     Ok(answer)
 }
 
+/// Why a completed job is not retried.
+fn completed_text(id: &JobId) -> String {
+    format!(
+        "{id} has completed, so a retry would repeat its work: if you want that, add --again, or again=true over HTTP"
+    )
+}
+
 /// Gives a job another payload, or a deadline that counts from now. The job keeps its id, its key
 /// and its position.
 ///
 /// # Errors
-/// When there is no such job, it runs, it can't have this payload, it would expire, or the store fails.
+/// When it has completed and would run again without `again`, there is no such job, it runs, it can't have this payload, it would expire, or the store fails.
 pub async fn edit_job<'a>(
     store: &dyn OperatorStore,
     job: &'a JobRef,
     mut amendment: JobAmendment,
     deadline: Option<DueTime>,
+    again: bool,
     by: &str,
 ) -> Result<JobChangeOut<'a>, ActionError> {
     let JobRef { queue, id } = job;
+    if amendment.requeue && !again {
+        let views = store.find(Some(queue), id).await?;
+        if views.iter().any(|view| view.state == JobState::Completed) {
+            return Err(ActionError::conflict(completed_text(id)));
+        }
+    }
+
     let change = amendment.requeue.then_some(JobChange::Requeue);
     let deadline_ms = precondition::ensure_can_start(store, job, change, deadline).await?;
     if deadline.is_some()

@@ -57,7 +57,7 @@ impl BulkAction {
     /// The change of each job. A cancelled job is kept for `retention`.
     pub fn change(self, retention: Retention) -> JobChange {
         match self {
-            Self::Retry => JobChange::Requeue,
+            Self::Retry => JobChange::RequeueUnlessCompleted,
             Self::RunNow => JobChange::Reschedule(DueTime::NOW),
             Self::Cancel => JobChange::Cancel(retention),
             Self::Delete => JobChange::Delete,

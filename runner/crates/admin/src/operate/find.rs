@@ -118,6 +118,33 @@ pub async fn find_job(
     }
 }
 
+/// The queue for a cancel, a reschedule or a look at a job: the given one, or else that of the id's only unfinished job.
+///
+/// Other actions must not guess, because they may mean a finished job.
+pub async fn queue_of_unfinished(
+    store: &dyn OperatorStore,
+    queue: Option<&Name>,
+    id: &JobId,
+) -> Result<Option<Name>, StoreError> {
+    if queue.is_some() {
+        return Ok(queue.cloned());
+    }
+
+    let mut views = store.find(None, id).await?;
+    prefer_unfinished(&mut views);
+    Ok(match &views[..] {
+        [only] => Some(only.job.queue.clone()),
+        _ => None,
+    })
+}
+
+/// Of the jobs of one id in several queues, leaves out the finished ones, unless all are finished.
+pub fn prefer_unfinished(views: &mut Vec<JobView>) {
+    if views.iter().any(|view| !view.state.is_finished()) {
+        views.retain(|view| !view.state.is_finished());
+    }
+}
+
 pub fn no_such_job(id: &JobId, queue: &Name) -> ActionError {
     ActionError::not_found(format!("there is no job {id} in queue {queue}"))
 }

@@ -94,7 +94,7 @@ pub struct EnqueueArgs {
     /// Also enqueue a last job of this kind. It starts once all jobs of the batch have ended, and gets their counts
     #[arg(long, value_name = "KIND", requires = "batch")]
     then: Option<Name>,
-    /// What to do if the id exists: keep, replace, reschedule or reject [default: keep]
+    /// What to do if the id exists: keep, replace, reschedule or reject [default: drop only a repeat of the same job]
     #[arg(long, value_name = "HOW", requires = "id")]
     on_conflict: Option<OnConflict>,
     /// Queue of the job [default: the name of its kind]

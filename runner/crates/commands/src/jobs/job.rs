@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_admin::operate::find::queue_of_unfinished;
 use hourhand_admin::operate::find::{
     RemovedJobOut, find_job, locate_job, read_wait_reasons, removed_jobs,
 };
@@ -56,14 +57,20 @@ pub enum JobCommand {
     /// Give ids, or --all for the jobs that match the filters when the command starts. It doesn't ask for confirmation,
     /// so try --dry-run first.
     Cancel(JobSelectionArgs),
-    /// Run finished jobs again as new, and scheduled ones now, in the order of the given ids. Attempts count from 1 again
+    /// Run dead and cancelled jobs again as new, and scheduled ones now, in the order of the given ids. Attempts count from 1 again
     ///
     /// Give ids, or --all with --state for the jobs that match the filters when the command starts. It doesn't ask for
     /// confirmation, so try --dry-run first. --all retries the oldest job first, and leaves out a job whose id a newer
     /// job has taken. With `--all --state scheduled`, the jobs run now and keep their count of attempts.
     ///
     /// A cancelled last job can't be retried if its batch has since ended or was deleted.
-    Retry(JobSelectionArgs),
+    Retry {
+        #[command(flatten)]
+        selection: JobSelectionArgs,
+        /// Also run completed jobs again, which repeats their work
+        #[arg(long)]
+        again: bool,
+    },
     /// Change the due time of a waiting job
     Reschedule {
         #[command(flatten)]
@@ -138,13 +145,16 @@ pub struct JobEditArgs {
     /// Also retry the job: run a finished one again as new, and a scheduled one now
     #[arg(long)]
     retry: bool,
+    /// With --retry, also run a completed job again, which repeats its work
+    #[arg(long, requires = "retry")]
+    again: bool,
 }
 
 /// The commands that take ids or filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SelectionCommand {
     Cancel,
-    Retry,
+    Retry { again: bool },
     Delete(KeepOrFreeJobIds),
 }
 
@@ -191,8 +201,13 @@ pub async fn run(
         JobCommand::Cancel(selection) => {
             change_selected_jobs(context, SelectionCommand::Cancel, selection).await
         }
-        JobCommand::Retry(selection) => {
-            change_selected_jobs(context, SelectionCommand::Retry, selection).await
+        JobCommand::Retry { selection, again } => {
+            change_selected_jobs(
+                context,
+                SelectionCommand::Retry { again: *again },
+                selection,
+            )
+            .await
         }
         JobCommand::Delete { selection, free_id } => {
             let keep_or_free_ids = if *free_id {
@@ -228,7 +243,8 @@ async fn change_selected_jobs(
         SelectionCommand::Cancel => {
             JobChange::Cancel(hourhand_config::resolve_retention(&context.layers)?.for_cancels())
         }
-        SelectionCommand::Retry => JobChange::Requeue,
+        SelectionCommand::Retry { again: true } => JobChange::Requeue,
+        SelectionCommand::Retry { again: false } => JobChange::RequeueUnlessCompleted,
         SelectionCommand::Delete(_) => JobChange::Delete,
     };
     let keep_or_free_ids = match command {
@@ -245,7 +261,8 @@ async fn show_job(
     job: &SingleJobArgs,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
-    let view = match find_job(&*store, job.queue.as_ref(), &job.id).await {
+    let queue = queue_of_unfinished(&*store, job.queue.as_ref(), &job.id).await?;
+    let view = match find_job(&*store, queue.as_ref(), &job.id).await {
         Err(error) if error.code == ExitCode::NotFound && context.out.is_json() => {
             let removed = removed_jobs(&*store, job.queue.as_ref(), &job.id).await?;
             if let Some(reserved_id) = removed.into_iter().next() {
@@ -328,6 +345,7 @@ async fn edit_job(
         &job_ref,
         edit,
         deadline,
+        args.again,
         &context.machine.job_source(),
     )
     .await?;
@@ -376,7 +394,8 @@ async fn reschedule_job(
     )
     .await?;
 
-    let job_ref = locate_job(&*store, job.queue.as_ref(), &job.id).await?;
+    let queue = queue_of_unfinished(&*store, job.queue.as_ref(), &job.id).await?;
+    let job_ref = locate_job(&*store, queue.as_ref(), &job.id).await?;
     let Some(view) = act::reschedule(&*store, &job_ref, due, &context.machine.job_source()).await?
     else {
         print_note(&format!(

@@ -26,6 +26,8 @@ spelled! {
         RescheduledAt = "rescheduled_us",
         /// When it last ended as cancelled.
         CancelledAt = "cancelled_us",
+        /// When it last became a dead letter.
+        DiedAt = "dead_us",
         /// A runner was lost with it since its last completion.
         Lost = "lost",
         /// It may have committed, and no attempt has looked for its receipt since. It can only end by completing.
@@ -158,8 +160,10 @@ impl JobMarks {
 
     /// Records that the job has ended. lua/includes/finish.lua has the same rule.
     pub fn record_end(&mut self, state: JobState, now_us: u64) {
-        if state == JobState::Cancelled {
-            self.set(Mark::CancelledAt, now_us);
+        match state {
+            JobState::Cancelled => self.set(Mark::CancelledAt, now_us),
+            JobState::Dead => self.set(Mark::DiedAt, now_us),
+            _ => {}
         }
         self.stop_ending();
     }

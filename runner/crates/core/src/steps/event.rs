@@ -8,7 +8,7 @@ use super::{EVENT_BYTES_MAX, NAME_BYTES_MAX, check_name};
 use crate::hex;
 use crate::job::IdReservation;
 use crate::job::facts::{META_EVENT, META_EVENT_ID, META_ID_UNTIL, META_TO, ReservedMetadata, set};
-use crate::job::{ConcurrencyKey, DueTime, Job, NewJob, OnConflict, Priority};
+use crate::job::{ConcurrencyKey, DueTime, Job, NewJob, Priority};
 use crate::names::{JobId, quote_truncated};
 use crate::spelled;
 
@@ -184,7 +184,7 @@ impl NewJob {
             ("priority", self.priority == Priority::Low),
             ("timeout", self.timeout_ms.is_some()),
             ("id_until", has_other_id_until),
-            ("on_conflict", self.on_conflict != OnConflict::Keep),
+            ("on_conflict", !self.on_conflict.drops_repeats()),
         ];
 
         match forbidden_settings.iter().find(|(_, is_set)| *is_set) {

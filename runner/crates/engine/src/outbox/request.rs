@@ -219,6 +219,10 @@ fn parse_action(
                 None => generate_job_id(row)?,
             };
             job.id = Some(id.clone());
+            // The plan's rules for late and resent rows rely on `keep`.
+            if job.on_conflict == OnConflict::Unset {
+                job.on_conflict = OnConflict::Keep;
+            }
             job.meta
                 .push((META_OUTBOX_ROW.to_owned(), row.id().to_string()));
 

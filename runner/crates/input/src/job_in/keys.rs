@@ -41,8 +41,9 @@ keys! {
         /// Unique within the queue, which makes the request safe to repeat with the default `on_conflict` and `id_until`,
         /// unless the store has lost the job. By default, an id is generated.
         id: Option<String>,
-        /// What to do if another job has the id. The default is `keep`.
-        #[schemars(extend("enum" = OnConflict::ALL))]
+        /// What to do if another job has the id. By default, a repeat of that job is dropped, a job that was cancelled before
+        /// its start gives way, and anything else is a conflict. With `id_until`, the default is `keep`.
+        #[schemars(extend("enum" = OnConflict::NAMED))]
         on_conflict: Option<String>,
         /// By default the name of the kind.
         queue: Option<String>,

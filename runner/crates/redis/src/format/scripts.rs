@@ -171,6 +171,7 @@ includes!(
     "rates",
     "record",
     "record_text",
+    "repeats",
     "requeue",
     "rescheduling",
     "reserved",

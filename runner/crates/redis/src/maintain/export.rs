@@ -13,6 +13,7 @@ use hourhand_store::maintain::copy::{
 };
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::{LeaseOfLostRunner, LossCost};
+use hourhand_store::work::repeats::IdHolderSummary;
 use hourhand_store::{
     AttemptLog, BatchStore, CountJobs, ExportJobs, ExportedItem, HandlerStateStore, IdRetention,
     JobRef, Page, RegisteredSessions, RunnerSessionStore, StoreError,
@@ -366,5 +367,6 @@ fn parse_remembered_id(field: &str, value: &str) -> Option<ExportedJobIdReservat
         state: finished_state(words.next()?)?,
         due_ms: words.next()?.parse().ok()?,
         forget_ms: words.next()?.parse().ok()?,
+        summary: words.next().and_then(IdHolderSummary::parse),
     })
 }

@@ -136,7 +136,20 @@ fn item_arguments(
         }
         ImportWrite::Id(id) => {
             let state = letter_of(id.state);
-            to_arguments(&[&"i", &id.queue, &id.id, &state, &id.due_ms, &id.forget_ms])
+            let summary = id
+                .summary
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            to_arguments(&[
+                &"i",
+                &id.queue,
+                &id.id,
+                &state,
+                &id.due_ms,
+                &id.forget_ms,
+                &summary,
+            ])
         }
         ImportWrite::Queue(queue) => {
             let [enqueued, completed, failed, dropped] = &queue.totals;

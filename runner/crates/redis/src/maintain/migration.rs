@@ -115,6 +115,7 @@ impl RedisMigration {
             }
             shard.migrate_pages("ids", "", &advance).await?;
             shard.migrate_pages("requests", "", &advance).await?;
+            shard.migrate_pages("batches", "", &advance).await?;
             shard.migrate_finished_indexes().await?;
             shard.migrate_pasts(&advance).await?;
             shard.migrate_outbox().await?;

@@ -18,10 +18,9 @@ impl BatchStore for RedisStore {
         query.check()?;
 
         let cursor = query.cursor.as_deref().unwrap_or("g0");
-        let is_scan = cursor
+        let is_valid_cursor = cursor
             .strip_prefix('g')
             .is_some_and(|position| !position.starts_with('+') && position.parse::<u64>().is_ok());
-        let is_valid_cursor = is_scan || (cursor.starts_with('p') && query.suffix.is_empty());
         if !is_valid_cursor {
             return Err(query.invalid_cursor());
         }

@@ -51,6 +51,9 @@ impl ChangeJobs for RedisStore {
                 vec![message, clamped_due_text(due).into()],
             ),
             JobChange::Requeue => (&scripts.requeue, vec![message, Vec::new()]),
+            JobChange::RequeueUnlessCompleted => {
+                (&scripts.requeue, vec![message, "not_completed".into()])
+            }
             JobChange::RequeueDead(until_ms) => {
                 (&scripts.requeue, vec![message, until_ms.to_string().into()])
             }

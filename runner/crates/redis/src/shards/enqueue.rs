@@ -7,7 +7,8 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob, OnConflict};
 use hourhand_core::names::JobId;
-use hourhand_store::checks::{check_batch, is_same_row};
+use hourhand_store::checks::{check_batch, is_same_row, lasting_record};
+use hourhand_store::work::repeats::{IdHolder, IdHolderSummary};
 use hourhand_store::{EnqueueDisposition, EnqueueJobs, EnqueueReply, FindJobs, StoreError};
 
 use super::placing::{
@@ -25,10 +26,14 @@ impl EnqueueJobs for ClusterStore {
             .map_err(as_nothing_written)?;
 
         let mut answers = vec![None; jobs.len()];
+        let mut takers = BTreeSet::new();
         let mut failure = None;
         for attempt in 0..PLACEMENT_TRIES {
             let is_retry = attempt > 0;
-            if let Err(error) = self.enqueue_unanswered(jobs, &mut answers, is_retry).await {
+            if let Err(error) = self
+                .enqueue_unanswered(jobs, &mut answers, &mut takers, is_retry)
+                .await
+            {
                 failure = Some(error);
                 break;
             }
@@ -66,11 +71,13 @@ impl ClusterStore {
         Ok(())
     }
 
-    /// Tries once to enqueue the jobs that have no result yet.
+    /// Tries once to enqueue the jobs that have no result yet. `takers` are the indexes of jobs that may take their id from a
+    /// cancelled job in another shard.
     async fn enqueue_unanswered(
         &self,
         jobs: &[NewJob],
         answers: &mut [Option<EnqueueReply>],
+        takers: &mut BTreeSet<usize>,
         is_retry: bool,
     ) -> Result<(), StoreError> {
         let unanswered: Vec<usize> = (0..jobs.len())
@@ -78,7 +85,11 @@ impl ClusterStore {
             .collect();
         let routing: Vec<JobShardRoutingFields<'_>> = unanswered
             .iter()
-            .map(|index| JobShardRoutingFields::from(&jobs[*index]))
+            .map(|index| {
+                let mut fields = JobShardRoutingFields::from(&jobs[*index]);
+                fields.takes_id |= takers.contains(index);
+                fields
+            })
             .collect();
         let (placements, version) = self
             .choose_shards(&routing, is_retry)
@@ -96,6 +107,15 @@ impl ClusterStore {
                 }
                 ShardChoiceForNewJob::IdTaken(state, due_ms) => {
                     let Some(id) = &jobs[index].id else { continue };
+                    if self
+                        .is_id_free_for(&jobs[index], id)
+                        .await
+                        .map_err(as_nothing_written)?
+                    {
+                        takers.insert(index);
+                        return Ok(());
+                    }
+
                     let is_duplicate = self
                         .is_duplicate(&jobs[index], id)
                         .await
@@ -155,6 +175,30 @@ impl ClusterStore {
         combine_shard_errors(&errors, was_any_rejected)
     }
 
+    /// Whether a job without `on_conflict` may take its id from a job in another shard. If not, it is a conflict: a repeat would
+    /// belong in the same shard.
+    async fn is_id_free_for(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
+        if job.conflict_rule() != OnConflict::Unset || lasting_record(id).is_some() {
+            return Ok(false);
+        }
+        let Some(view) = self.find(Some(&job.queue), id).await?.pop() else {
+            return Ok(false);
+        };
+
+        let holder = IdHolder {
+            state: view.state,
+            is_being_cancelled: false,
+            summary: Some(IdHolderSummary::new(
+                &view.job.kind,
+                Some(&view.job.payload),
+                view.state,
+                &view.marks,
+            )),
+        };
+        let now_ms = self.home_shard().now_ms().await?;
+        Ok(holder.answer(job, now_ms) == EnqueueDisposition::Created)
+    }
+
     /// Whether a job whose id is [taken](ShardChoiceForNewJob::IdTaken) is a duplicate. Otherwise it is
     /// in conflict.
     pub(super) async fn is_duplicate(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
@@ -164,7 +208,7 @@ impl ClusterStore {
             .iter()
             .any(|holder| is_same_row(&holder.job.meta, &job.meta));
 
-        Ok((job.on_conflict == OnConflict::Keep && is_same_kind) || is_same_job)
+        Ok((job.conflict_rule() == OnConflict::Keep && is_same_kind) || is_same_job)
     }
 
     /// Fails if the shard accepts no new jobs. Returns false if the map has changed, so that the

@@ -101,8 +101,11 @@ fn fit_fast_path(jobs: &[NewJob]) -> bool {
         |key: &str| key.starts_with(PREFIX) && key != META_BATCHES && !is_hidden(key);
 
     for job in jobs {
-        let is_plain_insert =
-            job.age_ms == 0 && matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject);
+        let is_plain_insert = job.age_ms == 0
+            && !matches!(
+                job.on_conflict,
+                OnConflict::Replace | OnConflict::Reschedule
+            );
         if !is_plain_insert {
             return false;
         }

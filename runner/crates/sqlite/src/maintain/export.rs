@@ -9,6 +9,7 @@ use hourhand_store::maintain::copy::{
     ExportedJobIdReservation, JobEnd, marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
+use hourhand_store::work::repeats::IdHolderSummary;
 use hourhand_store::{CountJobs, ExportJobs, ExportedItem, JobRef, Page, StoreError};
 
 use crate::SqliteStore;
@@ -205,6 +206,7 @@ impl ExportedIdRow {
         let due_ms: Option<u64> = row.get(4)?;
         let forget_ms: Option<u64> = row.get(5)?;
         let is_remembered: bool = row.get(6)?;
+        let summary: Option<String> = row.get(7)?;
 
         let parse = || {
             Some(ExportedJobIdReservation {
@@ -213,6 +215,7 @@ impl ExportedIdRow {
                 state: finished_state(state.as_deref()?)?,
                 due_ms: due_ms?,
                 forget_ms: forget_ms?,
+                summary: summary.as_deref().and_then(IdHolderSummary::parse),
             })
         };
         let remembered = if is_remembered { parse() } else { None };
@@ -230,7 +233,7 @@ fn remembered_id_page(
     after_id: &str,
 ) -> Result<Page<ExportedItem>, StoreError> {
     let rows = tx.rows(
-        "SELECT ids.queue, id, name, state, due_ms, forget_ms, record IS NULL FROM ids JOIN queues USING (queue) \
+        "SELECT ids.queue, id, name, state, due_ms, forget_ms, record IS NULL, summary FROM ids JOIN queues USING (queue) \
          WHERE (ids.queue, id) > (?1, ?2) AND queues.ns = ?3 ORDER BY ids.queue, id LIMIT ?4",
         (after_queue, after_id, tx.ns, PAGE_IDS),
         ExportedIdRow::from_row,

@@ -332,7 +332,9 @@ fn import_remembered_id(
         state,
         due_ms,
         forget_ms,
+        summary,
     } = remembered;
+    let summary = summary.as_ref().map(ToString::to_string);
     let queue = tx.find_or_create_queue(queue)?;
     if let Some(owner @ JobIdOwner::Job { .. }) = find_id_owner(tx, queue, id)?
         && !owner.has_freed_id(tx)
@@ -342,8 +344,8 @@ fn import_remembered_id(
 
     forget_id(tx, queue, id.as_str())?;
     tx.exec(
-        "INSERT OR REPLACE INTO ids (queue, id, ns, state, due_ms, forget_ms) VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
-        (queue, id.as_str(), tx.ns, letter_of(*state), due_ms, forget_ms),
+        "INSERT OR REPLACE INTO ids (queue, id, ns, state, due_ms, forget_ms, summary) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
+        (queue, id.as_str(), tx.ns, letter_of(*state), due_ms, forget_ms, summary),
     )?;
     flag_lookalike_id(tx, id)?;
     adjust_remembered_bytes(tx, 1, id.as_str())?;

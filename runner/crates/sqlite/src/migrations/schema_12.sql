@@ -31,3 +31,6 @@ WHERE bucket IN ('hourhand.alerts', 'hourhand.charts') GROUP BY ns, bucket;
 UPDATE jobs
 SET meta = json_insert(ifnull(meta, '[]'), '$[#]', json_array('hourhand.request', substr(source, instr(source, ' key:') + 5, 33)))
 WHERE source GLOB '* key:*' AND (meta IS NULL OR json_valid(meta) AND instr(meta, '"hourhand.request"') = 0);
+
+-- For a remembered id: the text of IdHolderSummary in runner/crates/store/src/work/repeats.rs.
+ALTER TABLE ids ADD COLUMN summary TEXT;

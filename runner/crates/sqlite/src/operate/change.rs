@@ -183,12 +183,17 @@ impl<'a> JobChanger<'a> {
             {
                 Ok(JobChangeOutcome::Conflict(job.state(self.tx)))
             }
+            JobChange::RequeueUnlessCompleted if job.state(self.tx) == JobState::Completed => {
+                Ok(JobChangeOutcome::Conflict(JobState::Completed))
+            }
             JobChange::Cancel(retention) => {
                 self.cancel_earlier(job, retention)?;
                 self.cancel(job, retention)
             }
             JobChange::Reschedule(due) => self.reschedule(job, due),
-            JobChange::Requeue | JobChange::RequeueDead(_) => self.requeue(job),
+            JobChange::Requeue | JobChange::RequeueUnlessCompleted | JobChange::RequeueDead(_) => {
+                self.requeue(job)
+            }
             JobChange::Delete | JobChange::DeleteDead(_) => self.delete(job),
         }
     }

@@ -4,17 +4,18 @@
 //! kept. Expiry is checked when a new job wants the id, so it does not depend on timely pruning.
 
 use async_trait::async_trait;
-use hourhand_core::job::{JobState, id_until};
+use hourhand_core::job::{JobState, Mark, id_until};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{generated_record, lasting_name, named_record};
 use hourhand_store::history::finished_state;
+use hourhand_store::work::repeats::{IdHolder, IdHolderSummary};
 use hourhand_store::{IdRetention, JobIdReservationStore, JobRef, ReservedJobId, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::tx::{LaneAndQueueIds, Tx};
 use crate::tables::finish::forget_id;
-use crate::tables::holders::JobWithoutPayload;
+use crate::tables::holders::{JobWithoutPayload, summarize_holder};
 
 #[async_trait]
 impl JobIdReservationStore for SqliteStore {
@@ -99,6 +100,7 @@ pub(crate) enum ResolvedJobId {
         state: JobState,
         due_ms: u64,
         until_ms: u64,
+        summary: Option<IdHolderSummary>,
     },
 }
 
@@ -108,7 +110,8 @@ pub(crate) fn resolve_id(
     queue: i64,
     id: &JobId,
 ) -> Result<Option<ResolvedJobId>, StoreError> {
-    let sql = "SELECT record, state, due_ms, forget_ms FROM ids WHERE queue = ?1 AND id = ?2";
+    let sql =
+        "SELECT record, state, due_ms, forget_ms, summary FROM ids WHERE queue = ?1 AND id = ?2";
     match tx.row(sql, (queue, id.as_str()), read_id_row)? {
         Some(resolved) => Ok(resolved),
         None => resolve_by_record_number(tx, queue, id),
@@ -133,6 +136,7 @@ fn read_id_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<ResolvedJobId
     let record = row.get(0)?;
     let due_ms = row.get(2)?;
     let until_ms = row.get(3)?;
+    let summary: Option<String> = row.get(4)?;
 
     Ok(match (record, state, due_ms, until_ms) {
         (Some(record), ..) => Some(ResolvedJobId::Record {
@@ -143,6 +147,7 @@ fn read_id_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<ResolvedJobId
             state,
             due_ms,
             until_ms,
+            summary: summary.as_deref().and_then(IdHolderSummary::parse),
         }),
         _ => None,
     })
@@ -191,6 +196,7 @@ pub(crate) enum JobIdOwner {
         state: JobState,
         due_ms: u64,
         until_ms: u64,
+        summary: Option<IdHolderSummary>,
     },
 }
 
@@ -213,10 +219,12 @@ pub(crate) fn find_id_owner(
             state,
             due_ms,
             until_ms,
+            summary,
         }) => Some(JobIdOwner::Remembered {
             state,
             due_ms,
             until_ms,
+            summary,
         }),
     })
 }
@@ -253,6 +261,32 @@ impl JobIdOwner {
             Self::Job { job, .. } => job.row.state(tx),
             Self::Remembered { state, .. } => *state,
         }
+    }
+
+    /// The owner as the rule for repeats needs it.
+    pub(crate) fn to_holder(&self, tx: &Tx<'_>) -> Result<IdHolder, StoreError> {
+        let state = self.state(tx);
+        let (is_being_cancelled, summary) = match self {
+            Self::Job { job, .. } => {
+                let recall = job
+                    .row
+                    .lease
+                    .as_ref()
+                    .and_then(|lease| lease.recall.as_deref());
+                let is_being_cancelled = recall == Some("c") || job.row.has_mark(Mark::Cancelling);
+                (
+                    is_being_cancelled,
+                    summarize_holder(tx, job.row.record, state, None)?,
+                )
+            }
+            Self::Remembered { summary, .. } => (false, summary.clone()),
+        };
+
+        Ok(IdHolder {
+            state,
+            is_being_cancelled,
+            summary,
+        })
     }
 
     pub(crate) fn due_ms(&self) -> u64 {

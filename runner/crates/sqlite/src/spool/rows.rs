@@ -182,7 +182,7 @@ pub(super) fn next_jobs(
 fn later_sources(tx: &Transaction<'_>, key: &SpoolRowKey) -> rusqlite::Result<Vec<String>> {
     let mut statement = tx.prepare_cached(
         "SELECT source FROM jobs WHERE id = ?1 AND queue = ?2 AND place > ?3 AND unsure AND aside IS NULL \
-         AND on_conflict <> 'keep' ORDER BY place LIMIT ?4",
+         AND on_conflict NOT IN ('', 'keep') ORDER BY place LIMIT ?4",
     )?;
     let rows = statement.query_map((&key.id, &key.queue, key.place, BATCH_MAX), |row| {
         row.get(0)
@@ -243,7 +243,9 @@ fn read_job(row: &Row<'_>, waited_ms: u64) -> Result<NewJob, SpoolRowError> {
             ));
         }
     };
-    job.on_conflict = on_conflict.parse().map_err(SpoolRowError::invalid)?;
+    if !on_conflict.is_empty() {
+        job.on_conflict = on_conflict.parse().map_err(SpoolRowError::invalid)?;
+    }
     job.meta = match &meta {
         Some(meta) => serde_json::from_str(meta)
             .map_err(|error| SpoolRowError::InvalidJob(format!("meta: {error}")))?,

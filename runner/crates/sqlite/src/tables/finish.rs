@@ -3,8 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
-use hourhand_core::job::JobState;
+use crate::tables::holders::summarize_holder;
+use hourhand_core::job::{JobMarks, JobState};
 use hourhand_core::names::KEYED;
+use hourhand_store::history::finished_state;
 use hourhand_store::history::letter_of;
 use hourhand_store::{IdRetention, Retention, StoreError};
 
@@ -115,6 +117,7 @@ impl JobFinisher {
                 state: letter,
                 due_ms: past.due_ms,
                 forget_ms,
+                marks: Some(&past.marks),
             };
             tally.remembered_ids += delete_job(
                 tx,
@@ -409,27 +412,31 @@ impl FinishedJobRemover {
         mut jobs: Vec<RemovableJob>,
     ) -> Result<(), StoreError> {
         jobs.sort_unstable_by_key(|job| job.record);
+        for job in &jobs {
+            let tombstone = IdTombstone {
+                state: &job.state,
+                due_ms: job.due_ms,
+                forget_ms: job.forget_ms,
+                marks: None,
+            };
+            let given_id = job.given_id.as_deref();
+            self.remembered_ids +=
+                remember_or_free_id(tx, job.record, job.lane.queue, given_id, Some(tombstone))?;
+
+            let removed = self
+                .removed
+                .entry((job.lane.lane, job.state.clone()))
+                .or_default();
+            removed.jobs += 1;
+            removed.bytes += job.bytes;
+        }
+
         for consecutive in jobs.chunk_by(|job, next| job.record + 1 == next.record) {
             delete_job_rows(
                 tx,
                 consecutive[0].record,
                 consecutive[consecutive.len() - 1].record,
             )?;
-        }
-
-        for job in jobs {
-            let tombstone = IdTombstone {
-                state: &job.state,
-                due_ms: job.due_ms,
-                forget_ms: job.forget_ms,
-            };
-            let given_id = job.given_id.as_deref();
-            self.remembered_ids +=
-                remember_or_free_id(tx, job.record, job.lane.queue, given_id, Some(tombstone))?;
-
-            let removed = self.removed.entry((job.lane.lane, job.state)).or_default();
-            removed.jobs += 1;
-            removed.bytes += job.bytes;
         }
         Ok(())
     }
@@ -449,6 +456,8 @@ pub(crate) struct IdTombstone<'a> {
     state: &'a str,
     due_ms: u64,
     forget_ms: u64,
+    /// The job's marks, unless they are stored.
+    marks: Option<&'a JobMarks>,
 }
 
 /// Removes a record with its dependent rows. Its id is remembered or freed. Returns the number of newly remembered ids.
@@ -459,8 +468,9 @@ pub(crate) fn delete_job(
     given_id: Option<&str>,
     tombstone: Option<IdTombstone<'_>>,
 ) -> Result<u64, StoreError> {
+    let remembered = remember_or_free_id(tx, record, queue, given_id, tombstone)?;
     delete_job_rows(tx, record, record)?;
-    remember_or_free_id(tx, record, queue, given_id, tombstone)
+    Ok(remembered)
 }
 
 /// Removes the records from `first` to `last` with their pasts, logs and journals.
@@ -481,7 +491,7 @@ fn delete_job_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError>
     Ok(())
 }
 
-/// Remembers or frees the id of a removed record. Returns the number of newly remembered ids.
+/// Remembers or frees the id of a record that is about to be removed. Returns the number of newly remembered ids.
 fn remember_or_free_id(
     tx: &Tx<'_>,
     record: u64,
@@ -502,11 +512,18 @@ fn remember_or_free_id(
         state,
         due_ms,
         forget_ms,
+        marks,
     } = tombstone;
+    let summary = match finished_state(state) {
+        Some(state) => summarize_holder(tx, record, state, marks)?,
+        None => None,
+    };
+    let summary = summary.map(|summary| summary.to_string());
+
     let changed = tx.exec(
-        "UPDATE ids SET record = NULL, state = ?4, due_ms = ?5, forget_ms = ?6, anchor = ?7 \
+        "UPDATE ids SET record = NULL, state = ?4, due_ms = ?5, forget_ms = ?6, anchor = ?7, summary = ?8 \
          WHERE queue = ?1 AND id = ?2 AND record = ?3",
-        (queue, id, record, state, due_ms, forget_ms, tx.anchor),
+        (queue, id, record, state, due_ms, forget_ms, tx.anchor, summary),
     )?;
     adjust_remembered_bytes(tx, changed as i64, id)?;
     Ok(changed as u64)

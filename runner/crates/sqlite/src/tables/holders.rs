@@ -1,7 +1,8 @@
 //! Whether a job still holds its id, and which earlier jobs of that id it waits for. lua/includes/holders.lua has the same rules.
 
-use hourhand_core::job::{IdReservation, Job, JobState, Mark, id_until};
+use hourhand_core::job::{IdReservation, Job, JobMarks, JobState, Mark, id_until};
 use hourhand_core::names::Name;
+use hourhand_store::work::repeats::IdHolderSummary;
 use hourhand_store::{Lane, StoreError};
 
 use super::rows::{JOB_COLUMNS, JobHistoryRow, JobRow, read_job};
@@ -105,4 +106,32 @@ impl JobWithoutPayload {
         }
         Ok(earlier)
     }
+}
+
+/// What tells a repeat of the job with this record from another job. `marks` replace the stored ones. `None` for a damaged record.
+pub(crate) fn summarize_holder(
+    tx: &Tx<'_>,
+    record: u64,
+    state: JobState,
+    marks: Option<&JobMarks>,
+) -> Result<Option<IdHolderSummary>, StoreError> {
+    let select = "SELECT CAST(kind AS BLOB), payload, CAST(ifnull(marks, '') AS BLOB), \
+                  instr(ifnull(meta, ''), json_array('hourhand.parent', name || '/' || id)) > 0 \
+                  FROM jobs JOIN lanes ON lanes.lane = jobs.lane JOIN queues ON queues.queue = lanes.queue \
+                  LEFT JOIN past USING (record) WHERE record = ?1";
+    let row = tx.row(select, [record], |row| {
+        <(Vec<u8>, Vec<u8>, Vec<u8>, bool)>::try_from(row)
+    })?;
+    let Some((kind, payload, stored_marks, is_hand_over)) = row else {
+        return Ok(None);
+    };
+
+    let kind = String::from_utf8_lossy(&kind);
+    let Ok(kind) = Name::new(kind.strip_suffix(".-").unwrap_or(&kind)) else {
+        return Ok(None);
+    };
+    let stored_marks = JobMarks::parse(&String::from_utf8_lossy(&stored_marks));
+    let marks = marks.unwrap_or(&stored_marks);
+    let payload = (!is_hand_over).then_some(&payload[..]);
+    Ok(Some(IdHolderSummary::new(&kind, payload, state, marks)))
 }

@@ -220,7 +220,11 @@ impl<'a> JobEnqueuer<'a> {
             }
         };
 
-        if !takes_id {
+        // A follow-up job never conflicts.
+        let has_no_rule = job.conflict_rule() == OnConflict::Unset && self.parent_record.is_none();
+        if !takes_id && has_no_rule {
+            self.resolve_repeat(job, id, &owner, due_ms)
+        } else if !takes_id {
             self.resolve_conflict(job, id, &owner, due_ms)
         } else if id_rule == Some(IdCollisionRule::TakeUnordered) {
             self.create(job, due_ms)
@@ -228,6 +232,53 @@ impl<'a> JobEnqueuer<'a> {
             let successor = self.with_predecessors(job, &owner)?;
             self.create(&successor, due_ms)
         }
+    }
+
+    /// Decides about a job without `on_conflict` whose id is taken.
+    fn resolve_repeat(
+        &mut self,
+        job: &NewJob,
+        id: &JobId,
+        owner: &JobIdOwner,
+        due_ms: u64,
+    ) -> Result<EnqueueReply, StoreError> {
+        let answer = if self.is_same_request(job, owner) {
+            EnqueueDisposition::Kept
+        } else {
+            owner.to_holder(self.tx)?.answer(job, self.tx.now_ms)
+        };
+
+        let is_lasting_name = matches!(
+            owner,
+            JobIdOwner::Job {
+                by_lasting_name: true,
+                ..
+            }
+        );
+        let disposition = match answer {
+            EnqueueDisposition::Created if is_lasting_name => EnqueueDisposition::Conflict,
+            EnqueueDisposition::Created => {
+                let successor = self.with_predecessors(job, owner)?;
+                return self.create(&successor, due_ms);
+            }
+            other => other,
+        };
+        Ok(EnqueueReply {
+            id: id.clone(),
+            disposition,
+            state: owner.state(self.tx),
+            due_ms: owner.due_ms(),
+        })
+    }
+
+    /// Whether an earlier request with the same `Idempotency-Key` has made `owner`.
+    fn is_same_request(&self, job: &NewJob, owner: &JobIdOwner) -> bool {
+        let (JobIdOwner::Job { job: old, .. }, Some(request)) =
+            (owner, job.facts().request_hashes())
+        else {
+            return false;
+        };
+        old.job.request() == Some(request) && !self.created_records.contains(&old.row.record)
     }
 
     /// Applies the `on_conflict` of a job whose id stays with `owner`.
@@ -253,7 +304,7 @@ impl<'a> JobEnqueuer<'a> {
             return Ok(reply);
         }
 
-        let is_kept = is_same_kind && job.on_conflict == OnConflict::Keep;
+        let is_kept = is_same_kind && job.on_conflict.drops_repeats();
         let disposition = if is_kept {
             EnqueueDisposition::Kept
         } else {

@@ -32,6 +32,8 @@ pub enum JobChange {
     /// The store writes the time of the job's last completion into its metadata: see
     /// [`Job::completed_us`](hourhand_core::job::Job::completed_us).
     Requeue,
+    /// Like `Requeue`, but a completed job is in conflict. So two retries of one job run it once.
+    RequeueUnlessCompleted,
     /// Like `Requeue`, but only for a dead letter. A job that is not dead, or died after this time
     /// (in milliseconds since 1970), is in conflict. So a job that was listed as dead, and was
     /// requeued since, is left alone, even if it has died again.
@@ -51,7 +53,7 @@ impl JobChange {
         match self {
             Self::Cancel(_) => "cancelled",
             Self::Reschedule(_) => "rescheduled",
-            Self::Requeue | Self::RequeueDead(_) => "requeued",
+            Self::Requeue | Self::RequeueUnlessCompleted | Self::RequeueDead(_) => "requeued",
             Self::Delete | Self::DeleteDead(_) => "deleted",
         }
     }
@@ -61,7 +63,9 @@ impl JobChange {
         match self {
             Self::Cancel(_) => Some(JobState::Cancelled),
             Self::Reschedule(_) => Some(JobState::Scheduled),
-            Self::Requeue | Self::RequeueDead(_) => Some(JobState::Ready),
+            Self::Requeue | Self::RequeueUnlessCompleted | Self::RequeueDead(_) => {
+                Some(JobState::Ready)
+            }
             Self::Delete | Self::DeleteDead(_) => None,
         }
     }

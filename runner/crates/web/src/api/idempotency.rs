@@ -10,7 +10,7 @@ use std::time::Duration;
 use hourhand_client::{ANSWER_WITHIN, AcceptedJob};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::hex;
-use hourhand_core::job::{DueTime, NewJob, facts};
+use hourhand_core::job::{DueTime, NewJob, OnConflict, facts};
 use hourhand_core::names::JobId;
 use hourhand_store::{EnqueueDisposition, FindJobs, StoreError};
 use http::header::WARNING;
@@ -149,6 +149,11 @@ fn canonical_job(job: &NewJob) -> serde_json::Value {
         on_conflict,
         ..
     } = job;
+    // Stored hashes have this word for a job without the key.
+    let on_conflict = match on_conflict {
+        OnConflict::Unset => &OnConflict::Keep,
+        named => named,
+    };
     let due = match job.due {
         DueTime::In(ms) => ("in", ms),
         DueTime::At(ms) => ("at", ms),
@@ -196,6 +201,8 @@ impl IdempotentEnqueueHashes {
                     hash_prefix(ID_HASH_BYTES, format!("{key}\n{index}"))
                 );
                 job.id = Some(JobId::new(&id).expect("it is short and plain"));
+                // Only a request with the same key has this id, even after a cancel.
+                job.on_conflict = OnConflict::Keep;
             }
         }
         Ok(Some(hashes))

@@ -84,8 +84,13 @@ fn parameter_objects(route: &ApiRoute, parameters: &Value) -> Vec<Value> {
         Value::Object(parameter)
     };
     let in_query = route.query.iter().map(|name| describe(name, "query"));
-    let in_header = (route.access == AccessRequirement::Role(TokenRole::Enqueue))
-        .then(|| describe(idempotency::HEADER, "header"));
+    let is_enqueue = route.access == AccessRequirement::Role(TokenRole::Enqueue);
+    let headers: &[&str] = if is_enqueue {
+        &[idempotency::HEADER, super::routes::enqueue::AGE_HEADER]
+    } else {
+        &[]
+    };
+    let in_header = headers.iter().map(|name| describe(name, "header"));
 
     in_path
         .into_iter()

@@ -184,8 +184,8 @@ routes! {
         jobs::cancel;
 
     retryJob: POST "/v1/jobs/{id}/retry" ADMIN,
-        "Run a finished job again as new, or a scheduled one now",
-        JOB_PARAMS, None, &[(200, schema_of::<act::JobChangeOut>)],
+        "Run a dead or cancelled job again as new, or a scheduled one now",
+        &["queue", "job", "again"], None, &[(200, schema_of::<act::JobChangeOut>)],
         jobs::retry;
 
     rescheduleJob: POST "/v1/jobs/{id}/reschedule" CANCEL,
@@ -195,12 +195,12 @@ routes! {
 
     editJob: POST "/v1/jobs/{id}/edit" ADMIN,
         "Change the payload or deadline of a job that is not running: it keeps its id, its key and its place",
-        JOB_PARAMS, Some(schema_of::<JobEditSchema>), &[(200, schema_of::<act::JobChangeOut>)],
+        &["queue", "job", "again"], Some(schema_of::<JobEditSchema>), &[(200, schema_of::<act::JobChangeOut>)],
         jobs::edit;
 
     changeJobs: POST "/v1/bulk" CANCEL,
         "Retry, run now, cancel or delete all jobs that match a filter. The roles depend on the action",
-        &["action", "kind", "queue", "state", "retrying", "error", "since", "until", "wait"],
+        &["action", "kind", "queue", "state", "retrying", "error", "since", "until", "wait", "again"],
         None,
         &[(200, schema_of::<bulk::BulkProgressOut>), (202, schema_of::<bulk::BulkProgressOut>)],
         bulk::change_jobs;

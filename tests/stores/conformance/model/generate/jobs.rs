@@ -19,13 +19,6 @@ use crate::model::ops::StoreOp;
 use crate::model::state::StoreModel;
 use crate::random::XorshiftRng;
 
-const CONFLICTS: [OnConflict; 4] = [
-    OnConflict::Keep,
-    OnConflict::Replace,
-    OnConflict::Reschedule,
-    OnConflict::Reject,
-];
-
 /// Some jobs, of which several may have one id.
 pub(super) fn random_new_jobs(
     random: &mut XorshiftRng,
@@ -77,7 +70,7 @@ fn random_new_job(
             .collect(),
         traceparent: random.once_in(4).then(|| format!("00-{}", text(random))),
         source: text(random),
-        on_conflict: random.pick(&CONFLICTS),
+        on_conflict: random.pick(&OnConflict::ALL),
         ..NewJob::new(kind)
     };
     if !actors.uses_all_features {
@@ -125,6 +118,11 @@ fn random_payload(random: &mut XorshiftRng) -> Bytes {
     } else {
         random.below(60)
     };
+
+    // Repeats need equal payloads.
+    if length % 2 == 0 {
+        return Bytes::from(vec![b'='; length / 30]);
+    }
 
     (0..length)
         .map(|i| {

@@ -77,6 +77,7 @@ impl BulkSelection {
 
         let change = match (action, &states[..]) {
             (BulkAction::Retry, [JobState::Dead]) => JobChange::RequeueDead(cutoff.ms()),
+            (BulkAction::Retry, _) if states.contains(&JobState::Completed) => JobChange::Requeue,
             (BulkAction::Delete, [JobState::Dead]) => JobChange::DeleteDead(cutoff.ms()),
             _ => action.change(retention),
         };

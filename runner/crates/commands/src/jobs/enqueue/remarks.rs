@@ -35,6 +35,9 @@ pub(super) async fn id_taken_text(
                 "; hourhand job retry {id} runs it again, and job edit --retry with another payload"
             )
         }
+        Some(kept) if kept.has_record && *state == JobState::Completed => {
+            format!("; hourhand job retry {id} --again repeats it")
+        }
         Some(kept) if kept.has_record => format!("; hourhand job retry {id} runs it again"),
         _ => String::new(),
     };

@@ -58,7 +58,7 @@ pub(super) async fn run(
              shows those jobs first",
         ));
     }
-    if command == SelectionCommand::Retry && !args.filter.names_states() {
+    if matches!(command, SelectionCommand::Retry { .. }) && !args.filter.names_states() {
         return Err(ActionError::usage(
             "expected --state with --all, such as --state dead: otherwise completed jobs would run again",
         ));
@@ -78,6 +78,13 @@ pub(super) async fn run(
     let action = action_for_states(command, &query.states).map_err(|expected| {
         ActionError::usage(format!("{expected}, got {}", args.filter.states_as_typed()))
     })?;
+    if command == (SelectionCommand::Retry { again: false })
+        && query.states.contains(&JobState::Completed)
+    {
+        return Err(ActionError::conflict(
+            "a retry of completed jobs would repeat their work: if you want that, add --again",
+        ));
+    }
     let cutoff = BulkCutoff::AtRequest(cutoff_ms(&*store).await?);
     let selection = BulkSelection::new(action, query, &search, cutoff, retention)
         .map_err(|error| ActionError::usage(error.to_string()))?;
@@ -94,8 +101,8 @@ pub(super) async fn run(
 fn action_for_states(command: SelectionCommand, states: &[JobState]) -> Result<BulkAction, String> {
     let action = match (command, states) {
         (SelectionCommand::Cancel, _) => BulkAction::Cancel,
-        (SelectionCommand::Retry, [JobState::Scheduled]) => BulkAction::RunNow,
-        (SelectionCommand::Retry, _) => BulkAction::Retry,
+        (SelectionCommand::Retry { .. }, [JobState::Scheduled]) => BulkAction::RunNow,
+        (SelectionCommand::Retry { .. }, _) => BulkAction::Retry,
         (SelectionCommand::Delete(_), _) => BulkAction::Delete,
     };
 
@@ -105,7 +112,7 @@ fn action_for_states(command: SelectionCommand, states: &[JobState]) -> Result<B
     }
 
     let expected = match command {
-        SelectionCommand::Retry => "dead, cancelled or completed, or scheduled alone",
+        SelectionCommand::Retry { .. } => "dead, cancelled or completed, or scheduled alone",
         SelectionCommand::Cancel => "scheduled, ready, blocked or running",
         SelectionCommand::Delete(_) => "any state but running",
     };
@@ -228,13 +235,17 @@ mod tests {
             ),
             (Cancel, &[Scheduled, Dead], None),
             (
-                Retry,
+                Retry { again: false },
                 &[Dead, Cancelled, Completed],
                 Some(BulkAction::Retry),
             ),
-            (Retry, &[Scheduled], Some(BulkAction::RunNow)),
-            (Retry, &[Scheduled, Dead], None),
-            (Retry, &[Running], None),
+            (
+                Retry { again: false },
+                &[Scheduled],
+                Some(BulkAction::RunNow),
+            ),
+            (Retry { again: false }, &[Scheduled, Dead], None),
+            (Retry { again: false }, &[Running], None),
         ] {
             assert_eq!(
                 action_for_states(command, states).ok(),

@@ -110,10 +110,8 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
             // The new job has a receipt of its own.
             OnConflict::Replace => IdCollisionRule::Usual,
             OnConflict::Reschedule => IdCollisionRule::Take,
-            OnConflict::Keep | OnConflict::Reject if had_freed_id || ends_new_batch => {
-                IdCollisionRule::Take
-            }
-            OnConflict::Keep | OnConflict::Reject => IdCollisionRule::Usual,
+            _ if had_freed_id || ends_new_batch => IdCollisionRule::Take,
+            _ => IdCollisionRule::Usual,
         }
     }
 

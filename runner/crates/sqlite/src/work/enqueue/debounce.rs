@@ -29,7 +29,7 @@ impl JobEnqueuer<'_> {
         }
 
         match job.on_conflict {
-            OnConflict::Keep | OnConflict::Reject => Ok(None),
+            OnConflict::Unset | OnConflict::Keep | OnConflict::Reject => Ok(None),
             OnConflict::Replace => self.replace(job, old, due_ms).map(Some),
             // A debounce does not change the pause before a retry.
             OnConflict::Reschedule if job.put_off_ms().is_some() && old.has_started(self.tx) => {

@@ -8,6 +8,7 @@ use hourhand_core::names::{JobId, Name};
 use crate::checks::lasting_name;
 use crate::history::{JobProgressWithLease, LeaseSessionAndToken, add_event, netstring};
 use crate::work::recovery::LeaseOfLostRunner;
+use crate::work::repeats::IdHolderSummary;
 use crate::{AttemptLog, BatchState, IdRetention, JobRef, QueueCounts, Retention};
 
 /// The estimated size of a job without its payload, history and logs.
@@ -179,6 +180,8 @@ pub struct ExportedJobIdReservation {
     pub due_ms: u64,
     /// When the id becomes free, in milliseconds since 1970.
     pub forget_ms: u64,
+    /// What tells a repeat of the job from another job.
+    pub summary: Option<IdHolderSummary>,
 }
 
 /// A queue with its kinds and totals.

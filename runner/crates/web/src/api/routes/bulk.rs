@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use hourhand_admin::operate::bulk::BulkAction;
 use hourhand_admin::operate::bulk::cutoff_ms;
 use hourhand_admin::operate::bulk::selection::BulkCutoff;
+use hourhand_core::job::JobState;
 use hourhand_store::Store;
 use hourhand_util::schema;
 use hourhand_util::units::{parse_timestamp_ms, rfc3339};
@@ -57,6 +59,14 @@ pub(crate) async fn change_jobs(
     if filter.query.states.is_empty() {
         return Err(ApiError::bad_request(
             "expected state or retrying=true: nothing selects the jobs",
+        ));
+    }
+    let repeats_work =
+        action == BulkAction::Retry && filter.query.states.contains(&JobState::Completed);
+    if repeats_work && !params.parsed("again")?.unwrap_or(false) {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            "a retry of completed jobs would repeat their work: if you want that, add again=true",
         ));
     }
     let wait_until = result::wait_deadline(&call)?.unwrap_or(call.started_at + DEFAULT_WAIT);

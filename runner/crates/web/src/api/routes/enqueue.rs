@@ -8,7 +8,7 @@ use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::follow::{JobPoller, make_awaited};
 use hourhand_client::AcceptedJob;
 use hourhand_core::clock::{self, Monotonic};
-use hourhand_core::job::NewJob;
+use hourhand_core::job::{AGE_MS_MAX, NewJob};
 use hourhand_input::fields::syntax_hint;
 use hourhand_input::job_in;
 use hourhand_store::{BATCH_MAX, EnqueueDisposition, EnqueueReply, FindJobs};
@@ -22,6 +22,9 @@ use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::idempotency::{self, IdempotentEnqueueHashes};
 use crate::api::{ApiError, ApiState};
+
+/// The header with the milliseconds since the first try of a request. A request that began before a cancel doesn't undo it.
+pub(crate) const AGE_HEADER: &str = "Hourhand-Age";
 
 /// The jobs in the body of an enqueue.
 struct EnqueueBody {
@@ -148,7 +151,10 @@ pub(crate) async fn enqueue_as_caller(
         .get(TraceContext::NAME)
         .and_then(|value| TraceContext::parse(value.to_str().ok()?));
 
+    let age_ms = parse_age_ms(headers)?;
+
     for job in &mut jobs {
+        job.age_ms = age_ms;
         if let Some(trace) = trace
             && !has_valid_trace(job)
         {
@@ -184,6 +190,20 @@ pub(crate) async fn enqueue_as_caller(
             .await?;
     }
     Ok((jobs, answers))
+}
+
+fn parse_age_ms(headers: &HeaderMap) -> Result<u64, ApiError> {
+    let Some(value) = headers.get(AGE_HEADER) else {
+        return Ok(0);
+    };
+
+    let text = String::from_utf8_lossy(value.as_bytes());
+    match text.parse::<u64>() {
+        Ok(age_ms) if age_ms <= AGE_MS_MAX => Ok(age_ms),
+        _ => Err(ApiError::bad_request(format!(
+            "{AGE_HEADER}: expected the milliseconds since the first try, at most {AGE_MS_MAX}, got {text:.40}"
+        ))),
+    }
 }
 
 fn has_valid_trace(job: &NewJob) -> bool {

@@ -10,7 +10,7 @@ use hourhand_core::clock;
 use hourhand_core::job::{DueTime, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_input::job_in;
-use hourhand_store::{FindJobs, JobAmendment, JobChange, JobRef, OperatorStore, Store};
+use hourhand_store::{JobAmendment, JobChange, JobRef, OperatorStore, Store};
 use hourhand_util::units;
 use http::StatusCode;
 
@@ -77,7 +77,12 @@ pub(crate) async fn cancel(call: AuthorizedApiRequest) -> Result<BufferedHttpRes
 
 pub(crate) async fn retry(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
     let headers = call.headers.clone();
-    let answer = apply_change(call, JobChange::Requeue).await?;
+    let change = if call.query.parsed("again")?.unwrap_or(false) {
+        JobChange::Requeue
+    } else {
+        JobChange::RequeueUnlessCompleted
+    };
+    let answer = apply_change(call, change).await?;
     Ok(idempotency::warn_if_key_is_ineffective(&headers, answer))
 }
 
@@ -90,7 +95,8 @@ async fn apply_change(
     change: JobChange,
 ) -> Result<BufferedHttpResponse, ApiError> {
     let backend = call.store()?;
-    let resolved = resolve_unspooled_job(&call).await;
+    let prefers_unfinished = matches!(change, JobChange::Cancel(_));
+    let resolved = resolve_unspooled_job(&call, prefers_unfinished).await;
     let (queue, id) = add_state_to_not_found(&call, resolved).await?;
 
     let answer =
@@ -161,7 +167,7 @@ pub(crate) async fn reschedule(
     let backend = call.store()?;
 
     let rescheduled = async {
-        let (queue, id) = resolve_unspooled_job(&call).await?;
+        let (queue, id) = resolve_unspooled_job(&call, true).await?;
         let job = find::locate_job(&*backend.store, queue.as_ref(), &id).await?;
         let view = act::reschedule(&*backend.store, &job, due, &call.caller()?.source()).await?;
         Ok((view, id))
@@ -186,9 +192,10 @@ pub(crate) async fn edit(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     let requeues = edit.requeue;
 
     let backend = call.store()?;
-    let (queue, id) = resolve_unspooled_job(&call).await?;
+    let (queue, id) = resolve_unspooled_job(&call, false).await?;
     let job = find::locate_job(&*backend.store, queue.as_ref(), &id).await?;
-    let edited = edit_job_as(call.caller()?, &*backend.store, &job, edit, deadline).await?;
+    let again = call.query.parsed("again")?.unwrap_or(false);
+    let edited = edit_job_as(call.caller()?, &*backend.store, &job, edit, deadline, again).await?;
 
     let answer = BufferedHttpResponse::json(StatusCode::OK, &edited)?;
     if requeues {
@@ -207,6 +214,7 @@ pub(crate) async fn edit_job_as<'a>(
     job: &'a JobRef,
     mut edit: JobAmendment,
     deadline: Option<DueTime>,
+    again: bool,
 ) -> Result<act::JobChangeOut<'a>, ApiError> {
     // If a bound token chooses the payload, the handler opens that token's batches.
     if let Some(scope) = caller.batch_scope()
@@ -215,7 +223,7 @@ pub(crate) async fn edit_job_as<'a>(
         scope.put(&mut edit.meta);
     }
 
-    let answer = act::edit_job(store, job, edit, deadline, &caller.source()).await?;
+    let answer = act::edit_job(store, job, edit, deadline, again, &caller.source()).await?;
     tracing::info!(
         token = %caller.name,
         id = %job.id,
@@ -229,7 +237,7 @@ pub(super) async fn find_requested_job(
     call: &AuthorizedApiRequest,
     store: &dyn OperatorStore,
 ) -> Result<JobView, ApiError> {
-    let (queue, id) = resolve_queue_and_id(call, store).await?;
+    let (queue, id) = resolve_queue_and_id(call, store, false).await?;
     let view = find::find_job(store, queue.as_ref(), &id).await?;
     check_job_visible(&view, call.caller()?)?;
     Ok(view)
@@ -271,6 +279,7 @@ async fn add_state_to_not_found<T>(
 /// As [`resolve_queue_and_id`], but 503 while the job waits in this runner's spool.
 async fn resolve_unspooled_job(
     call: &AuthorizedApiRequest,
+    prefers_unfinished: bool,
 ) -> Result<(Option<Name>, JobId), ApiError> {
     let backend = call.store()?;
     let caller = call.caller()?;
@@ -293,19 +302,26 @@ async fn resolve_unspooled_job(
         JobInSpoolCheckError::Store(error) => error.into(),
         JobInSpoolCheckError::StillSpooled { .. } => ApiError::unavailable(error.to_string()),
     })?;
-    resolve_queue_and_id(call, &*backend.store).await
+    resolve_queue_and_id(call, &*backend.store, prefers_unfinished).await
 }
 
 /// The job's id, and the queue in which to look: `None` for all, which only callers without bounds
-/// get.
+/// get. For `prefers_unfinished`, see [`find::queue_of_unfinished`].
 async fn resolve_queue_and_id(
     call: &AuthorizedApiRequest,
-    store: &dyn FindJobs,
+    store: &dyn OperatorStore,
+    prefers_unfinished: bool,
 ) -> Result<(Option<Name>, JobId), ApiError> {
     let caller = call.caller()?;
     let id = job_id(call)?;
     let queue: Option<Name> = call.query.parsed("queue")?;
     let Some(queues) = &caller.queues else {
+        if prefers_unfinished {
+            return Ok((
+                find::queue_of_unfinished(store, queue.as_ref(), &id).await?,
+                id,
+            ));
+        }
         return Ok((queue, id));
     };
 
@@ -326,11 +342,13 @@ async fn resolve_queue_and_id(
         return Ok((Some(queue), id));
     }
 
-    let visible_queues: Vec<Name> = found
-        .into_iter()
-        .filter(|view| check_job_visible(view, caller).is_ok())
-        .map(|view| view.job.queue)
-        .collect();
+    let mut visible = found;
+    visible.retain(|view| check_job_visible(view, caller).is_ok());
+    if prefers_unfinished {
+        find::prefer_unfinished(&mut visible);
+    }
+
+    let visible_queues: Vec<Name> = visible.into_iter().map(|view| view.job.queue).collect();
     match &visible_queues[..] {
         [queue] => Ok((Some(queue.clone()), id)),
         [] => Err(ActionError::not_found(format!("there is no job {id}")).into()),

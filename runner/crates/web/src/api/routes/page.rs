@@ -156,12 +156,11 @@ fn redact_other_queues(view: &mut JobView, queues: &BTreeSet<Name>) {
     }
 }
 
-/// Removes the names of runners, and the errors of databases, which name their server and user.
+/// Removes the names of runners, and the details of each release: a database's error names its server and user.
 fn redact_infrastructure(view: &mut JobView) {
     for event in &mut view.history {
         if event.event == "released"
             && let Some(message) = &mut event.message
-            && message.starts_with("database ")
             && let Some(colon) = message.find(':')
         {
             message.truncate(colon);

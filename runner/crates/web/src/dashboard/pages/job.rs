@@ -376,7 +376,9 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
     }
 
     let change = match request.field("action").unwrap_or_default() {
-        "retry" => JobChange::Requeue,
+        // The page of a completed job has the button "Run again".
+        "retry" if view.state == JobState::Completed => JobChange::Requeue,
+        "retry" => JobChange::RequeueUnlessCompleted,
         "cancel" => JobChange::Cancel(request.dashboard.api.retention.for_cancels()),
         "delete" => JobChange::Delete,
         "run-now" => return run_now(&request, &backend, &job_ref, &view).await,
@@ -391,7 +393,16 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
                 meta: Vec::new(),
                 requeue: action == "edit",
             };
-            edit_job_as(request.caller(), &*backend.store, &job_ref, edit, None).await?;
+            let again = view.state == JobState::Completed;
+            edit_job_as(
+                request.caller(),
+                &*backend.store,
+                &job_ref,
+                edit,
+                None,
+                again,
+            )
+            .await?;
             return Ok(redirect_to(&job_url("/job", &job_ref)));
         }
         other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),

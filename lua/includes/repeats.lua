@@ -1,0 +1,44 @@
+-- The rule for a job without on_conflict whose id is taken. runner/crates/store/src/work/repeats.rs explains it.
+--- @include clock
+--- @include metadata
+--- @include record
+
+local function digest_of(kind, payload)
+  return string.sub(redis.sha1hex(payload and kind .. ' ' .. payload or kind), 1, 16)
+end
+
+-- What the rule needs of a job with this record, state and marks; '' for a damaged record.
+local function summary_of(record, letter, marks)
+  local job = record_parse('', record or '')
+  if not job then
+    return ''
+  end
+
+  local kind, payload = kind_and_payload(record)
+  local is_hand_over = meta_value(meta_in(job.options), 'hourhand.parent') == job.queue .. '/' .. job.id
+  local ended_us = letter == 'x' and marks.cancelled_us or letter == 'd' and marks.dead_us
+  local ended_ms = digits(math.floor((tonumber(ended_us) or 0) / 1000))
+  return ended_ms .. (marks.started and '.1.' or '.0.') .. digest_of(kind, not is_hand_over and payload)
+end
+
+-- The answer to a new job, as job_reader.lua returns it: created, kept or conflict. The other arguments describe the job that has its id.
+local function answer_to_repeat(job, letter, is_being_cancelled, summary)
+  local TRANSIT_MS_MAX = 10000
+
+  local ended_ms, started, digest = string.match(summary, '^(%d+)%.(%d)%.(%x+)$')
+  if not digest then
+    return 'kept'
+  elseif letter == 'x' or letter == 'd' then
+    ended_ms = math.min(tonumber(ended_ms), NOW_MS)
+  else
+    ended_ms = is_being_cancelled and NOW_MS or math.huge
+  end
+
+  local is_after_end = job.accepted >= ended_ms
+  local is_surely_after_end = job.accepted >= math.min(ended_ms + TRANSIT_MS_MAX, NOW_MS)
+  local is_equal = digest == digest_of(job.lane.serves, job.payload) or digest == digest_of(job.lane.serves)
+  if is_surely_after_end and letter == 'x' and started == '0' then
+    return 'created'
+  end
+  return not is_after_end and is_equal and 'kept' or 'conflict'
+end
