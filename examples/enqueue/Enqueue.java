@@ -29,15 +29,15 @@ public class Enqueue {
         id = Objects.requireNonNullElseGet(id, () -> UUID.randomUUID().toString());
         String job = "{\"kind\": %s, \"id\": %s, \"delay\": \"%sms\", \"payload\": %s}"
                 .formatted(quote(kind), quote(id), Math.max(0, delay.toMillis()), payload);
-        // The key marks all tries as one request, so that a repeat doesn't undo a cancel.
-        String key = UUID.randomUUID().toString();
-        long giveUp = System.nanoTime() + GIVE_UP_AFTER.toNanos();
-        while (true) {
+        long start = System.nanoTime();
+        long giveUp = start + GIVE_UP_AFTER.toNanos();
+        // A repeat sends the time since the first try, so that it doesn't undo a cancel.
+        for (long ageMs = 0; true; ageMs = (System.nanoTime() - start) / 1_000_000) {
             String why;
             boolean repeat = true;
             int waitS = 1;
             try {
-                HttpURLConnection http = post(job.getBytes(StandardCharsets.UTF_8), key);
+                HttpURLConnection http = post(job.getBytes(StandardCharsets.UTF_8), ageMs);
                 int status = http.getResponseCode();
                 String answer;
                 try (var body = status < 400 ? http.getInputStream() : http.getErrorStream()) {
@@ -60,7 +60,7 @@ public class Enqueue {
         }
     }
 
-    static HttpURLConnection post(byte[] job, String key) throws IOException {
+    static HttpURLConnection post(byte[] job, long ageMs) throws IOException {
         var http = (HttpURLConnection) URI.create(URL.replaceAll("/+$", "") + "/v1/jobs").toURL().openConnection();
         http.setConnectTimeout(ANSWER_WITHIN_MS);
         http.setReadTimeout(ANSWER_WITHIN_MS);
@@ -68,7 +68,7 @@ public class Enqueue {
         http.setInstanceFollowRedirects(false);
         http.setRequestProperty("Authorization", "Bearer " + System.getenv("HOURHAND_TOKEN"));
         http.setRequestProperty("Content-Type", "application/json");
-        http.setRequestProperty("Idempotency-Key", key);
+        http.setRequestProperty("Hourhand-Age", Long.toString(ageMs));
         http.setDoOutput(true);
         try (var body = http.getOutputStream()) {
             body.write(job);

@@ -42,11 +42,11 @@ func enqueue(kind string, payload any, delay time.Duration, id string) (enqueued
 	if err != nil {
 		return enqueued{}, err
 	}
-	// The key marks all tries as one request, so that a repeat doesn't undo a cancel.
-	key := rand.Text()
-	giveUp := time.Now().Add(giveUpAfter)
-	for {
-		done, wait, err := post(job, key)
+	start := time.Now()
+	giveUp := start.Add(giveUpAfter)
+	// A repeat sends the time since the first try, so that it doesn't undo a cancel.
+	for age := time.Duration(0); ; age = time.Since(start) {
+		done, wait, err := post(job, age)
 		if err == nil {
 			return done, nil
 		}
@@ -58,14 +58,14 @@ func enqueue(kind string, payload any, delay time.Duration, id string) (enqueued
 }
 
 // Sends a job once. After an error, wait says when to repeat the call, and 0 that this is useless.
-func post(job []byte, key string) (answer enqueued, wait time.Duration, err error) {
+func post(job []byte, age time.Duration) (answer enqueued, wait time.Duration, err error) {
 	request, err := http.NewRequest(http.MethodPost, url, bytes.NewReader(job))
 	if err != nil {
 		return answer, 0, err
 	}
 	request.Header.Set("Authorization", "Bearer "+os.Getenv("HOURHAND_TOKEN"))
 	request.Header.Set("Content-Type", "application/json")
-	request.Header.Set("Idempotency-Key", key)
+	request.Header.Set("Hourhand-Age", fmt.Sprint(age.Milliseconds()))
 	response, err := client.Do(request)
 	if err != nil {
 		return answer, time.Second, err

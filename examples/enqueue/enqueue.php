@@ -19,18 +19,19 @@ function enqueue(string $kind, mixed $payload, string $delay = '0', ?string $id 
 {
     $id ??= bin2hex(random_bytes(16));
     $url = rtrim(getenv('HOURHAND_URL') ?: 'http://127.0.0.1:7676', '/') . '/v1/jobs';
-    // The key marks all tries as one request, so that a repeat doesn't undo a cancel.
-    $key = bin2hex(random_bytes(16));
+    $headers = ['Authorization: Bearer ' . getenv('HOURHAND_TOKEN'), 'Content-Type: application/json'];
     $context = stream_context_create(['http' => [
         'method' => 'POST',
-        'header' => ['Authorization: Bearer ' . getenv('HOURHAND_TOKEN'), 'Content-Type: application/json', "Idempotency-Key: $key"],
         'content' => json_encode(compact('kind', 'payload', 'delay', 'id'), JSON_THROW_ON_ERROR),
         'timeout' => ANSWER_WITHIN_S,
         'ignore_errors' => true, // Their text says what is wrong.
         'follow_location' => 0,
     ]]);
     $giveUp = hrtime()[0] + GIVE_UP_AFTER_S;
-    while (true) {
+    $start = hrtime(true);
+    // A repeat sends the time since the first try, so that it doesn't undo a cancel.
+    for ($ageMs = 0; true; $ageMs = intdiv(hrtime(true) - $start, 1_000_000)) {
+        stream_context_set_option($context, 'http', 'header', [...$headers, "Hourhand-Age: $ageMs"]);
         $stream = @fopen($url, 'r', false, $context);
         $answer = $stream ? json_decode((string) stream_get_contents($stream), true) : null;
         $head = $stream ? implode("\n", stream_get_meta_data($stream)['wrapper_data']) : '';

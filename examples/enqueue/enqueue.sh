@@ -11,7 +11,7 @@ set -eu
 enqueue() {
     url=${HOURHAND_URL:-http://127.0.0.1:7676}
     id=${4:-$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')}
-    # The key marks all tries as one request, so that a repeat doesn't undo a cancel.
+    # The key marks all tries as one request, so that a repeat doesn't bring back its job after a cancel.
     key=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
     # Token and payload are no arguments: other users could read them in the list of processes.
     answer=$(printf '{"kind":"%s","payload":%s,"delay":"%s","id":"%s"}' "$1" "$2" "${3:-0}" "$id" |

@@ -291,9 +291,9 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       return 'kept', job.id, old
     end
 
-    local summary = old.summary or summary_of(old.record or redis.call('HGET', KEY.jobs, old.rid), old.letter, old.marks)
+    local summary = old.summary or repeats.summary_of(old.record or redis.call('HGET', KEY.jobs, old.rid), old.letter, old.marks)
     local is_recalled = old.lease and string.find(redis.call('HGET', KEY.recalls, old.rid) or '', ' c$')
-    local answer = answer_to_repeat(job, old.letter, is_recalled or old.marks and old.marks.cancelling, summary)
+    local answer = repeats.answer(job, old.letter, is_recalled or old.marks and old.marks.cancelling, summary)
     if answer == 'created' and not old.lasting then
       return succeed(job, old, field)
     end

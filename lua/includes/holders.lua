@@ -5,8 +5,6 @@
 --- @include record
 --- @include record_text
 
-local RECORD_HEADER = '^(%d*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(%w+)\31(%w*)\31([^\31]*)'
-
 -- The options of a record with this pair in their metadata, and all pairs. Unreadable metadata counts as none.
 local function options_with(options, name, value)
   local ok, old = pcall(cjson.decode, meta_in(options) or '[]')
@@ -32,6 +30,8 @@ end
 
 -- A stored job, with the texts of its past and lease; nil if its record is missing or damaged.
 local function stored(rid, record)
+  local RECORD_HEADER = '^(%d*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31(%w+)\31(%w*)\31([^\31]*)'
+
   record = record or redis.call('HGET', KEY.jobs, rid)
   local _, queue, kind, id, enqueued, delay, options = string.match(record or '', RECORD_HEADER)
   if not queue then

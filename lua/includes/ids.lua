@@ -55,7 +55,7 @@ local function drop_id(queue, id, rid, state, due, forget, marks)
   end
   if state and tonumber(forget) > NOW_MS then
     marks = marks or marks_of(redis.call('HGET', KEY.past, rid))
-    remember(field, state, due, forget, summary_of(redis.call('HGET', KEY.jobs, rid), state, marks))
+    remember(field, state, due, forget, repeats.summary_of(redis.call('HGET', KEY.jobs, rid), state, marks))
     return 1
   end
   hdel(KEY.ids, field)

@@ -3,12 +3,14 @@
 --- @include metadata
 --- @include record
 
-local function digest_of(kind, payload)
+local repeats = {}
+
+function repeats.digest_of(kind, payload)
   return string.sub(redis.sha1hex(payload and kind .. ' ' .. payload or kind), 1, 16)
 end
 
 -- What the rule needs of a job with this record, state and marks; '' for a damaged record.
-local function summary_of(record, letter, marks)
+function repeats.summary_of(record, letter, marks)
   local job = record_parse('', record or '')
   if not job then
     return ''
@@ -18,11 +20,11 @@ local function summary_of(record, letter, marks)
   local is_hand_over = meta_value(meta_in(job.options), 'hourhand.parent') == job.queue .. '/' .. job.id
   local ended_us = letter == 'x' and marks.cancelled_us or letter == 'd' and marks.dead_us
   local ended_ms = digits(math.floor((tonumber(ended_us) or 0) / 1000))
-  return ended_ms .. (marks.started and '.1.' or '.0.') .. digest_of(kind, not is_hand_over and payload)
+  return ended_ms .. (marks.started and '.1.' or '.0.') .. repeats.digest_of(kind, not is_hand_over and payload)
 end
 
 -- The answer to a new job, as job_reader.lua returns it: created, kept or conflict. The other arguments describe the job that has its id.
-local function answer_to_repeat(job, letter, is_being_cancelled, summary)
+function repeats.answer(job, letter, is_being_cancelled, summary)
   local TRANSIT_MS_MAX = 10000
 
   local ended_ms, started, digest = string.match(summary, '^(%d+)%.(%d)%.(%x+)$')
@@ -36,7 +38,7 @@ local function answer_to_repeat(job, letter, is_being_cancelled, summary)
 
   local is_after_end = job.accepted >= ended_ms
   local is_surely_after_end = job.accepted >= math.min(ended_ms + TRANSIT_MS_MAX, NOW_MS)
-  local is_equal = digest == digest_of(job.lane.serves, job.payload) or digest == digest_of(job.lane.serves)
+  local is_equal = digest == repeats.digest_of(job.lane.serves, job.payload) or digest == repeats.digest_of(job.lane.serves)
   if is_surely_after_end and letter == 'x' and started == '0' then
     return 'created'
   end

@@ -82,6 +82,7 @@ local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
   if new ~= old then
     edited, job.record_bytes = { rid = job.rid, record = new }, #new
     past_note(job.past, 'edited', '', '', message)
+    job.past.marks.cancelled_by_copy = nil
   end
   if requeues and job_state(job) ~= 'ready' then
     requeue(job, lane, message)

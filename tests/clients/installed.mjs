@@ -10,7 +10,7 @@ const patient = { timeout: "2m" };
 for (const id of ["js-plain", "js-a/b?c#d %2F+ü", ".", ".."]) {
   const payload = { id, long: 2n ** 60n };
   assert.equal((await jobs.enqueue("echo", payload, { id, delay: "1h" })).result, "created");
-  assert.equal((await jobs.enqueue("echo", 0, { id })).result, "kept");
+  assert.equal((await jobs.enqueue("echo", 0, { id, onConflict: "keep" })).result, "kept");
   await assert.rejects(jobs.result(id, { timeout: 0 }), new ResultTimeout(id, "scheduled"));
   assert.equal(await jobs.reschedule(id, { delay: 0 }), "rescheduled");
   assert.deepEqual(await jobs.result(id, patient), payload);

@@ -20,7 +20,7 @@ def error_of(kind, call, *args, **kwargs):
 for id in ("py-plain", "py-a/b?c#d %2F+ü", ".", ".."):
     payload, place = {"id": id, "long": 2**70}, {"id": id, "queue": "py"}
     assert jobs.enqueue("echo", payload, delay=timedelta(hours=1), **place).result == "created"
-    assert jobs.enqueue("echo", 0, **place).result == "kept"
+    assert jobs.enqueue("echo", 0, on_conflict="keep", **place).result == "kept"
     assert "is scheduled" in str(error_of(ResultTimeout, jobs.result, timeout=0, **place))
     assert jobs.reschedule(at=datetime.now(timezone.utc), **place) == "rescheduled"
     assert jobs.result(timeout="2m", **place) == payload

@@ -24,7 +24,12 @@ fn an_id_that_exists_is_kept_replaced_rescheduled_or_refused() {
         first,
         json!({"id": "x", "created": true, "state": "scheduled", "due_at": "2090-01-02T03:04:05.678Z", "result": "created"})
     );
-    let kept = here.json(&["enqueue", "k", "2", "--id", "x"]);
+    check(
+        &here.run(&["enqueue", "k", "2", "--id", "x"]),
+        4,
+        "payloads differ",
+    );
+    let kept = here.json(&["enqueue", "k", "2", "--id", "x", "--on-conflict", "keep"]);
     assert_eq!(
         kept,
         json!({"id": "x", "created": false, "state": "scheduled", "due_at": "2090-01-02T03:04:05.678Z", "result": "kept"})
@@ -115,7 +120,10 @@ fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
         (&json!(payload), &json!(payload), &json!("http:shop"))
     );
 
-    let again = shop.post("/v1/jobs", r#"{"kind":"echo","id":"order 7/é"}"#);
+    let again = shop.post(
+        "/v1/jobs",
+        r#"{"kind":"echo","id":"order 7/é","on_conflict":"keep"}"#,
+    );
     let kept = json!({"id": "order 7/é", "created": false, "state": "completed", "due_at": job["due_at"], "result": "kept"});
     assert_eq!((again.status, again.json()), (200, kept));
     let refused = shop.post(

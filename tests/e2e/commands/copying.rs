@@ -196,6 +196,8 @@ fn a_store_is_the_same_in_another_and_back_again(on: StoreKind) {
             "enqueue",
             "nonce",
             "2",
+            "--on-conflict",
+            "keep",
             "--id",
             "forgotten",
             "--store",

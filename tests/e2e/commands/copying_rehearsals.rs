@@ -152,7 +152,7 @@ fn a_retry_in_the_source_does_not_bring_back_a_job_that_ran_in_the_target(on: St
     copy(&a, &b);
 
     work_off(&b, &["--kinds", "nonce", "--completed-age", "0"]);
-    a.ok(&["job", "retry", "retried"]);
+    a.ok(&["job", "retry", "--again", "retried"]);
     check(&try_copy(&a, &b, &["--prefer", "source"]), 0, "");
 
     let ids = Vec::from_iter(waiting(&b).iter().map(|job| job[0].clone()));

@@ -316,7 +316,7 @@ fn a_retry_of_a_completed_job_writes_once_more(store: StoreKind) {
         job("write", "parent", &[shop.write(), shop.child("child")]),
         with(job("write", "second-try", &second_try), "max_attempts", 2),
     ]);
-    let retry = ["job", "retry", "parent", "second-try"];
+    let retry = ["job", "retry", "--again", "parent", "second-try"];
     let assert_all = |shop: &Shop, times| {
         assert!(shop.ended().values().all(|job| job["state"] == "completed"));
         assert_writes(
@@ -343,7 +343,8 @@ fn a_retry_of_a_completed_job_writes_once_more(store: StoreKind) {
 
     // A child's key comes from its parent's receipt.
     let child = result(&shop.here.job("parent"))["steps"][1].clone();
-    shop.here.ok(&["job", "retry", child.as_str().unwrap()]);
+    shop.here
+        .ok(&["job", "retry", "--again", child.as_str().unwrap()]);
     shop.ended();
     assert_writes(&shop, &[("parent", 5), ("child", 6), ("second-try", 5)]);
 }
@@ -412,7 +413,7 @@ fn a_job_whose_id_a_newer_one_has_taken_follows_the_same_rules(store: StoreKind)
     let [cancelled, completed] = &older[..] else {
         panic!("two older jobs: {older:?}")
     };
-    shop.here.ok(&["job", "retry", completed]);
+    shop.here.ok(&["job", "retry", "--again", completed]);
     shop.ended();
     runner.stop();
 

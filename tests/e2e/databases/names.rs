@@ -26,14 +26,14 @@ fn a_receipt_finds_its_job_outside_shard_0() {
     let jobs = shop.jobs();
     let old = jobs.keys().last().unwrap();
     assert!(old.starts_with("x~2000000000000"), "{jobs:#?}");
-    shop.here.ok(&["job", "retry", old]);
+    shop.here.ok(&["job", "retry", "--again", old]);
     shop.ended();
     assert_eq!((shop.writes("old"), shop.writes("new")), (2, 1));
     runner.stop();
 
     // The receipt of an unfinished job stays.
     shop.here.ok(&["queue", "pause", "mail"]);
-    shop.here.ok(&["job", "retry", old]);
+    shop.here.ok(&["job", "retry", "--again", old]);
     shop.db
         .sql("update hourhand_receipts set written_at = datetime('now', '-3 days')");
     let _runner = shop.runner();

@@ -365,7 +365,7 @@ fn an_example_of_a_shadow_hides_values_and_goes_with_its_job_or_its_shadow(on: S
     );
     assert_scrubbed("the store", &stored.canaries(), &["(hidden)", "nap/last"]);
 
-    here.ok(&["job", "delete", "last"]);
+    here.ok(&["job", "delete", "last", "--free-id"]);
     assert!(!has_last(examples()));
     // A new job with the same id doesn't keep the example.
     here.ok(&["enqueue", "nap", "{}", "--id", "last", "--delay", "1h"]);

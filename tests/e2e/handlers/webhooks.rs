@@ -331,7 +331,7 @@ fn check_webhook_ids(here: Hourhand) {
         assert_eq!(seen.len(), if state == "dead" { 1 } else { 2 });
         id
     };
-    let retry = ["job", "retry", "j", "--queue", "hook"];
+    let retry = ["job", "retry", "--again", "j", "--queue", "hook"];
     let again = |payload| {
         [
             "enqueue",
@@ -348,7 +348,11 @@ fn check_webhook_ids(here: Hourhand) {
         id_after(&retry, "hook", "completed"),
         id_after(&retry, "hook", "completed"),
         id_after(&again("1"), "hook", "completed"),
-        id_after(&["job", "edit", "j", "2", "--retry"], "hook", "completed"),
+        id_after(
+            &["job", "edit", "j", "2", "--retry", "--again"],
+            "hook",
+            "completed",
+        ),
         id_after(
             &["enqueue", "hook", "1", "--id", "j", "--queue", "other"],
             "other",

@@ -101,7 +101,10 @@ fn an_id_whose_record_is_gone_is_explained_and_freed(on: StoreKind) {
         json!([{"id": "x", "queue": "echo", "result": "freed", "state": null, "id_taken_until": null}])
     );
     check(&here.run(&["job", "show", "x"]), 3, "there is no job x");
-    let is_created = || here.json(&["enqueue", "echo", "1", "--id", "x"])["created"] == true;
+    let is_created = || {
+        here.json(&["enqueue", "echo", "1", "--id", "x", "--on-conflict", "keep"])["created"]
+            == true
+    };
     assert!(is_created());
 
     here.ok(&["job", "cancel", "x"]);

@@ -172,7 +172,7 @@ fn a_dead_run_goes_on_at_its_step_and_a_completed_one_starts_again(store: StoreK
     assert!(
         sagas
             .here
-            .json(&["job", "retry", "run"])
+            .json(&["job", "retry", "--again", "run"])
             .to_string()
             .contains("send its events again")
     );

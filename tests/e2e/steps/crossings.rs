@@ -81,7 +81,7 @@ fn an_expired_run_keeps_its_id_and_may_still_return(store: StoreKind) {
     }
     assert_eq!(sagas.result("done"), json!(["1", true]));
     assert_eq!(sagas.ended("cut")["error"]["reason"], "expired");
-    sagas.enqueue(&runs);
+    sagas.enqueue(&runs.map(|run| with(run, "on_conflict", "keep")));
     assert_eq!(sagas.all_ended(2).len(), 2);
     assert_eq!(written(&db, "cut"), "a");
 }

@@ -113,7 +113,7 @@ fn a_hand_over_passes_on_the_id_and_the_unread_events(store: StoreKind) {
     let completed = sagas.here.all_jobs(&["--state", "completed"]);
     let mut ids = completed.iter().filter_map(|job| job["id"].as_str());
     let earlier_run = ids.find(|id| id.starts_with("run~")).unwrap();
-    sagas.here.ok(&["job", "retry", earlier_run]);
+    sagas.here.ok(&["job", "retry", "--again", earlier_run]);
     assert!(sagas.failure(earlier_run).contains("has handed over"));
 
     sagas.enqueue(&[price(13)]);

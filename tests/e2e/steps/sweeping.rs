@@ -127,7 +127,7 @@ fn the_sweep_deletes_only_the_entries_of_ended_runs(store: StoreKind) {
 
     let marked = "cancelled completed! dead dead dead dead deleted! parked purged! renamed replaced! retried!";
     assert_eq!([pass(&sagas), pass(&sagas)], [marked; 2]);
-    run("job retry retried");
+    run("job retry --again retried");
     let_an_hour_pass(&sagas);
     assert_eq!(
         pass(&sagas),

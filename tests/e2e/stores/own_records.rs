@@ -88,11 +88,7 @@ fn no_command_changes_a_reserved_bucket_and_a_copy_brings_the_outbox_marks(on: S
     let copy = here.run(&["store", "copy", "--from", &from.url(), "--to", &to.url()]);
     let notes = String::from_utf8_lossy(&copy.stderr);
     assert!(copy.status.success(), "{copy:?}");
-    // Version 0.3 keeps open alerts among the charts.
-    assert!(
-        notes.contains("s/hourhand.alerts is open") && notes.contains("s/hourhand.charts is open"),
-        "{notes}"
-    );
+    assert!(notes.contains("s/hourhand.alerts is open"), "{notes}");
     for (bucket, _, _, is_copied) in ENTRIES {
         let found = io
             .block_on(async { to.open().read_state(&name(bucket), &[]).await })

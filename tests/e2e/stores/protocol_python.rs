@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use hourhand_core::job::NewJob;
+use hourhand_core::job::{NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
@@ -119,6 +119,7 @@ async fn the_python_program_of_the_page_enqueues() {
     // The store handles the job like one of its own.
     let again = NewJob {
         id: Some(JobId::new(given).expect("an id")),
+        on_conflict: OnConflict::Keep,
         ..NewJob::new(name("order_close"))
     };
     assert_eq!(

@@ -426,8 +426,8 @@ fn jobs_are_changed_together(browser: &HeadlessBrowser, api: &ApiClient) {
     browser.click("input[value='many/a1']");
     browser.shows("[data-picked]", "1 selected");
     browser.press_and_load("Retry");
-    assert_eq!((retries(api, "a1"), retries(api, "a2")), (1, 0));
-    reaches(api, "a1", "completed");
+    // Only its own page runs a completed job again.
+    assert_eq!((retries(api, "a1"), retries(api, "a2")), (0, 0));
 
     open_complete(browser, "/jobs?queue=many");
     browser.click("[data-all]");
@@ -597,8 +597,8 @@ fn jobs_are_filtered(browser: &HeadlessBrowser, api: &ApiClient) {
             &[],
         )
     };
-    let job =
-        |kind: &str, id: &str| json!({"kind": kind, "id": id, "queue": "filtered", "delay": "1h"});
+    // This function runs twice, and must not enqueue the cancelled job again.
+    let job = |kind: &str, id: &str| json!({"kind": kind, "id": id, "queue": "filtered", "delay": "1h", "on_conflict": "keep"});
     enqueue(
         api,
         &json!([

@@ -436,7 +436,14 @@ fn a_retry_of_all_keeps_the_order(site: &Site) {
     site.enqueue((0..270).map(|n| job("report", format!("a{n}"))));
     let done = || (0..270).map(|_| Outcome::Completed { result: None });
     let order = site.run("report", done());
-    let answer = Site::bulk(&site.api, "action=retry&state=completed&kind=report");
+    let refused = site
+        .api
+        .post("/v1/bulk?action=retry&state=completed&kind=report", "");
+    assert_eq!(refused.status, 409, "{refused:?}");
+    let answer = Site::bulk(
+        &site.api,
+        "action=retry&again=true&state=completed&kind=report",
+    );
     assert_eq!(
         (&answer["done"], &answer["skipped"]),
         (&json!(270), &json!(0))
@@ -450,7 +457,9 @@ fn a_retry_of_all_keeps_the_order(site: &Site) {
     assert_eq!(
         other
             .post(
-                &format!("/v1/bulk?action=retry&state=completed&kind=report&until={until}"),
+                &format!(
+                    "/v1/bulk?action=retry&again=true&state=completed&kind=report&until={until}"
+                ),
                 ""
             )
             .json()["done"],

@@ -196,7 +196,11 @@ impl ReleaseFixture {
             let method = recorded["method"].as_str().expect("a method");
             let path = recorded["path"].as_str().expect("a path");
             let headers = [("Content-Type", "application/json")];
-            let body = &recorded["body"];
+            let mut body = recorded["body"].clone();
+            // The upgrade step for a sender that repeats jobs by their id alone.
+            if path == "/v1/jobs" && body["id"].is_string() && body["on_conflict"].is_null() {
+                body["on_conflict"] = "keep".into();
+            }
             let body = (!body.is_null()).then(|| body.to_string());
 
             let api = self.with_token(api, on, recorded["token"].as_str());

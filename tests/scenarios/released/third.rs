@@ -59,7 +59,14 @@ fn stored_data_reads_unchanged_and_its_jobs_continue() {
     THIRD.assert_answers(here, name_of(STORE));
 
     enqueue_new_jobs(&shop);
-    here.ok(&["job", "retry", "holder", "dead-then-retried", "large"]);
+    here.ok(&[
+        "job",
+        "retry",
+        "--again",
+        "holder",
+        "dead-then-retried",
+        "large",
+    ]);
     here.ok(&["queue", "resume", "frozen"]);
     here.ok(&["queue", "resume", "book"]);
     let _runner = here.runner_with(&[], &VARIABLES);

@@ -51,6 +51,9 @@ fn why_no_repeat(state: JobState, holder: Option<&JobView>, job: &NewJob) -> &'s
         JobState::Cancelled => {
             "this call may have begun before the cancel: enqueue the job again if you still want it"
         }
+        _ if holder.is_none() => {
+            "that job had another kind or payload: choose another id, or set on_conflict to replace"
+        }
         _ if is_equal => "that job is being cancelled: enqueue again once it has ended",
         _ => {
             "the bytes of the payloads differ: set on_conflict to keep or replace that job, or choose another id"

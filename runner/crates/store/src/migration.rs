@@ -159,6 +159,7 @@ fn mark_life(marks: &mut JobMarks, event: &Event) {
                 event.message == CANCELLED_AT_HAND_OVER,
             );
         }
+        "edited" => marks.set(Mark::CancelledByCopy, false),
         "dead" => marks.set(Mark::DiedAt, event.at_us),
         "completed" => {
             marks.set(Mark::CompletedAt, event.at_us);

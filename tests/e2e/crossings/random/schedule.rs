@@ -39,7 +39,7 @@ impl World {
             return;
         };
         ticks.retried.push(id.to_owned());
-        self.ask_for_run(&["job", "retry", id, "--queue", TICK]);
+        self.ask_for_run(&["job", "retry", "--again", id, "--queue", TICK]);
     }
 
     pub fn pause_or_resume_schedule(&mut self) {

@@ -69,7 +69,7 @@ impl World {
     }
 
     pub fn retry(&mut self, n: usize) {
-        if self.command("retry", n, &[]) {
+        if self.command("retry", n, &["--again"]) {
             self.requeued(n);
         }
         self.rest();
@@ -164,7 +164,11 @@ impl World {
             "nothing"
         });
         let text = payload.to_string();
-        let more: &[&str] = if waits { &[&text] } else { &[&text, "--retry"] };
+        let more: &[&str] = if waits {
+            &[&text]
+        } else {
+            &[&text, "--retry", "--again"]
+        };
         if self.command("edit", n, more) {
             self.book.jobs[n].payload = payload;
             if !waits {

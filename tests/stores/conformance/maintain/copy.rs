@@ -220,8 +220,8 @@ pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
         .expect("taken");
     assert_eq!(
         enqueued[0].disposition,
-        EnqueueDisposition::Kept,
-        "a finished id is remembered"
+        EnqueueDisposition::Conflict,
+        "a finished id is remembered, with its payload"
     );
 }
 

@@ -521,6 +521,7 @@ pub async fn an_id_that_exists_is_kept<B: Fixture>(fixture: B) {
         store,
         NewJob {
             payload: "2".into(),
+            on_conflict: OnConflict::Keep,
             ..job_with_id("a", "x")
         },
     )
@@ -823,6 +824,7 @@ pub async fn generated_ids_and_ids_that_look_like_them_never_collide<B: Fixture>
         NewJob {
             id: Some(made.clone()),
             payload: "given".into(),
+            on_conflict: OnConflict::Keep,
             ..job("a")
         },
     )

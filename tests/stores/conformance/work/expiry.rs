@@ -135,7 +135,7 @@ pub async fn a_cancelled_job_keeps_its_id_beyond_its_deadline<B: Fixture>(fixtur
     let running = claimed_just_in_time(&mut hand, "a").await;
 
     hand.settle(&running, Outcome::Cancelled).await;
-    assert_eq!(repeat(store, &running).await, EnqueueDisposition::Kept);
+    assert_eq!(repeat(store, &running).await, EnqueueDisposition::Conflict);
 }
 
 pub async fn a_job_that_never_started_frees_its_id_at_its_deadline<B: Fixture>(fixture: B) {

@@ -447,7 +447,11 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
         .remove(0);
     assert_eq!(
         (again.disposition, again.state, again.due_ms),
-        (EnqueueDisposition::Kept, JobState::Dead, enqueued.due_ms)
+        (
+            EnqueueDisposition::Conflict,
+            JobState::Dead,
+            enqueued.due_ms
+        )
     );
     assert_eq!(
         store
@@ -503,7 +507,10 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
         JobState::Ready,
         "prune leaves the new job's id alone"
     );
-    for (text, state) in [("y", JobState::Ready), ("x", JobState::Dead)] {
+    for (text, disposition, state) in [
+        ("y", EnqueueDisposition::Kept, JobState::Ready),
+        ("x", EnqueueDisposition::Conflict, JobState::Dead),
+    ] {
         let kept = store
             .enqueue(&[job_with_id("a", text)])
             .await
@@ -511,7 +518,7 @@ pub async fn a_finished_id_is_remembered_after_its_record<B: Fixture>(fixture: B
             .remove(0);
         assert_eq!(
             (kept.disposition, kept.state),
-            (EnqueueDisposition::Kept, state),
+            (disposition, state),
             "{text}"
         );
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob, OnConflict};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, Mark, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::{check_batch, is_same_row, lasting_record};
 use hourhand_store::work::repeats::{IdHolder, IdHolderSummary};
@@ -107,26 +107,18 @@ impl ClusterStore {
                 }
                 ShardChoiceForNewJob::IdTaken(state, due_ms) => {
                     let Some(id) = &jobs[index].id else { continue };
-                    if self
-                        .is_id_free_for(&jobs[index], id)
+                    let disposition = self
+                        .answer_for_taken_id(&jobs[index], id, state)
                         .await
-                        .map_err(as_nothing_written)?
-                    {
+                        .map_err(as_nothing_written)?;
+                    if disposition == EnqueueDisposition::Created {
                         takers.insert(index);
                         return Ok(());
                     }
 
-                    let is_duplicate = self
-                        .is_duplicate(&jobs[index], id)
-                        .await
-                        .map_err(as_nothing_written)?;
                     answers[index] = Some(EnqueueReply {
                         id: id.clone(),
-                        disposition: if is_duplicate {
-                            EnqueueDisposition::Kept
-                        } else {
-                            EnqueueDisposition::Conflict
-                        },
+                        disposition,
                         state,
                         due_ms,
                     });
@@ -175,28 +167,47 @@ impl ClusterStore {
         combine_shard_errors(&errors, was_any_rejected)
     }
 
-    /// Whether a job without `on_conflict` may take its id from a job in another shard. If not, it is a conflict: a repeat would
-    /// belong in the same shard.
-    async fn is_id_free_for(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
-        if job.conflict_rule() != OnConflict::Unset || lasting_record(id).is_some() {
-            return Ok(false);
+    /// The answer for a job whose id a job in this state has, in another shard. `Created` if it may take the id.
+    async fn answer_for_taken_id(
+        &self,
+        job: &NewJob,
+        id: &JobId,
+        state: JobState,
+    ) -> Result<EnqueueDisposition, StoreError> {
+        use EnqueueDisposition::{Conflict, Created, Kept};
+
+        if job.conflict_rule() != OnConflict::Unset {
+            return Ok(if self.is_duplicate(job, id).await? {
+                Kept
+            } else {
+                Conflict
+            });
         }
         let Some(view) = self.find(Some(&job.queue), id).await?.pop() else {
-            return Ok(false);
+            // A shard doesn't report the summary of a remembered id.
+            return Ok(if state == JobState::Completed {
+                Kept
+            } else {
+                Conflict
+            });
         };
 
+        let payload = (!view.job.is_hand_over()).then_some(&view.job.payload[..]);
         let holder = IdHolder {
             state: view.state,
-            is_being_cancelled: false,
+            is_being_cancelled: view.marks.has(Mark::Cancelling),
             summary: Some(IdHolderSummary::new(
                 &view.job.kind,
-                Some(&view.job.payload),
+                payload,
                 view.state,
                 &view.marks,
             )),
         };
         let now_ms = self.home_shard().now_ms().await?;
-        Ok(holder.answer(job, now_ms) == EnqueueDisposition::Created)
+        Ok(match holder.answer(job, now_ms) {
+            Created if lasting_record(id).is_some() => Conflict,
+            answer => answer,
+        })
     }
 
     /// Whether a job whose id is [taken](ShardChoiceForNewJob::IdTaken) is a duplicate. Otherwise it is

@@ -45,12 +45,21 @@ pub(super) fn apply_edit(
 
     let mut past = row.past_or_new();
     past.append_event(tx, EDITED, message);
+    past.marks.set(Mark::CancelledByCopy, false);
     if past.end.is_none() {
         past.save(tx, row.record)?;
     } else {
         // `save` would end the job again, and so decide again whether it holds its key.
-        let update = "UPDATE past SET events = ?2, history = ?3 WHERE record = ?1";
-        tx.exec(update, (row.record, past.event_count, &past.history))?;
+        let update = "UPDATE past SET events = ?2, history = ?3, marks = ?4 WHERE record = ?1";
+        tx.exec(
+            update,
+            (
+                row.record,
+                past.event_count,
+                &past.history,
+                past.marks.to_string(),
+            ),
+        )?;
         update_retained_size(tx, &row, &mut past)?;
     }
 

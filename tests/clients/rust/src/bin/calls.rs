@@ -54,7 +54,12 @@ async fn conflicts(client: &Client) -> anyhow::Result<()> {
     ));
 
     client.cancel("taken").await?;
-    assert_eq!(client.enqueue(&job).await?.state, "cancelled");
+    assert_eq!(client.enqueue(&with(OnConflict::Keep)).await?.state, "cancelled");
+    assert_eq!(client.enqueue(&job).await?.result, EnqueueResult::Created);
+    assert_eq!(client.enqueue(&job).await?.result, EnqueueResult::Kept);
+    assert!(is_conflict(client.enqueue(&NewJob::from_bytes("echo", [255]).id("taken")).await));
+
+    client.cancel("taken").await?;
     assert_eq!(
         client.enqueue(&with(OnConflict::Replace)).await?.result,
         EnqueueResult::Created
@@ -63,6 +68,8 @@ async fn conflicts(client: &Client) -> anyhow::Result<()> {
     client.enqueue(&job.queue("second")).await?;
     assert!(is_conflict(client.cancel("taken").await));
     client.cancel(Target::new("taken").queue("second")).await?;
+    // Only one of the two still waits.
+    client.cancel("taken").await?;
     Ok(())
 }
 

@@ -80,6 +80,18 @@ fn bring_up_to_date(store: &TestStore, url: &str) {
                     .hset(bucket, new_key, format!("{version} {value}"));
                 update.exec(&mut store).expect("an update");
             }
+
+            // Redis is migrated already, so its alerts have left that bucket.
+            let bucket = "hourhand:{0}:state:hourhand.alerts";
+            let alerts: BTreeMap<String, String> = store.hgetall(bucket).expect("entries");
+            for (key, entry) in alerts {
+                let (new_key, _) = moved("alerts/", "");
+                let mut update = redis::pipe();
+                update
+                    .hdel(bucket, key)
+                    .hset(bucket, new_key.trim_start_matches("alerts/"), entry);
+                update.exec(&mut store).expect("an update");
+            }
         }
     }
 }
