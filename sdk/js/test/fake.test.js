@@ -28,9 +28,10 @@ test("the client and the outbox change the same jobs", async () => {
   assert.equal(await fake.reschedule("x", { delay: 0 }), "too_late");
   assert.deepEqual([await fake.cancel("x"), await fake.cancel("y")], ["cancelled", "not_found"]);
   await fake.enqueue("other", 1, { id: "x" });
-  await assert.rejects(fake.cancel("x"), { status: 409, message: /several queues/ });
-  assert.equal(await fake.reschedule("x", { delay: "1h", queue: "other" }), "rescheduled");
+  await assert.rejects(fake.result("x"), { status: 409, message: /several queues/ });
+  assert.equal(await fake.reschedule("x", { delay: "1h" }), "rescheduled");
   fake.complete("x", 1, { queue: "other" });
+  await assert.rejects(fake.cancel("x"), { status: 409, message: /several queues/ });
   assert.equal(await fake.cancel("x", { queue: "other" }), "too_late");
 });
 

@@ -117,7 +117,8 @@ export class FakeClient extends Client {
     let entry = this.#find(job);
     const isWaiting = entry?.state === "waiting";
     const isFreed = entry?.job.meta.some(([key, value]) => key === "hourhand.id_until" && !(+value > 0));
-    const isRepeat = !onConflict && entry?.state !== "dead" && entry && isDeepStrictEqual(entry.job.payload, job.payload);
+    const isRepeat =
+      !onConflict && entry?.state !== "dead" && entry && isDeepStrictEqual(entry.job.payload, job.payload);
     const givesWay = !onConflict && entry?.state === "cancelled";
     /** @type {Enqueued["result"]} */
     let result = (onConflict === "keep" || isRepeat) && entry?.job.kind === job.kind ? "kept" : "conflict";

@@ -54,10 +54,17 @@ async fn conflicts(client: &Client) -> anyhow::Result<()> {
     ));
 
     client.cancel("taken").await?;
-    assert_eq!(client.enqueue(&with(OnConflict::Keep)).await?.state, "cancelled");
+    assert_eq!(
+        client.enqueue(&with(OnConflict::Keep)).await?.state,
+        "cancelled"
+    );
     assert_eq!(client.enqueue(&job).await?.result, EnqueueResult::Created);
     assert_eq!(client.enqueue(&job).await?.result, EnqueueResult::Kept);
-    assert!(is_conflict(client.enqueue(&NewJob::from_bytes("echo", [255]).id("taken")).await));
+    assert!(is_conflict(
+        client
+            .enqueue(&NewJob::from_bytes("echo", [255]).id("taken"))
+            .await
+    ));
 
     client.cancel("taken").await?;
     assert_eq!(
