@@ -7,8 +7,9 @@
 --- @include finish
 --- @include commit_state
 
--- Returns { lanes, lanes_by_name, places, buckets, completions }. The places are the lanes of the new jobs.
+-- Returns { once_seconds, lanes, lanes_by_name, places, buckets, completions }. The places are the lanes of the new jobs.
 local function commit_read(arguments)
+  local once_seconds = arguments.text()
   local lanes, lanes_by_name = lanes_read(arguments)
   local keys_taken = GLOBALS + 7 * #lanes
   local function next_key()
@@ -32,7 +33,7 @@ local function commit_read(arguments)
 
   local classes = arguments.list(function()
     local place = places[arguments.number()]
-    local part, due_text, before_id, after_times, numbered, shard = arguments.texts(6)
+    local part, due_text, before_id, after_times, numbered, shard, on_conflict = arguments.texts(7)
     local sign, ms = string.match(due_text, '^([+@])(%d+)$')
     local due = sign == '+' and NOW_MS + tonumber(ms) or math.max(tonumber(ms), 1)
     if due > NOW_MS + DELAY_MAX then
@@ -41,7 +42,7 @@ local function commit_read(arguments)
     return {
       place = place, key = place[tonumber(part)], due = due, due_text = digits(due), head = before_id,
       enqueued = base36(NOW_MS), delay = base36(due - NOW_MS), options = string.sub(after_times, 2, -2), numbered = numbered == '1',
-      prefix = place.queue .. '/', shard = tonumber(shard),
+      prefix = place.queue .. '/', shard = tonumber(shard), on_conflict = on_conflict,
     }
   end)
 
@@ -65,5 +66,7 @@ local function commit_read(arguments)
     completions[#completions + 1] = completion
   end
 
-  return { lanes = lanes, lanes_by_name = lanes_by_name, places = places, buckets = buckets, completions = completions }
+  return {
+    once_seconds = once_seconds, lanes = lanes, lanes_by_name = lanes_by_name, places = places, buckets = buckets, completions = completions,
+  }
 end

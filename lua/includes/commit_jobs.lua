@@ -11,14 +11,17 @@
 --- @include outbox
 --- @include order
 --- @include record_text
+--- @include follow_ups
 
 -- Stages the new jobs of the completion `item`, in their order. Those for other shards go into `outbox`.
 -- Returns the text about skipped ones or '', and the last number of the sequence. If the job of `item` was cancelled, the
 -- record id of a new job with its id goes into `item.cancelled_hand_over`.
-local function enqueue_children(item, places, outbox, sequence)
+local function enqueue_children(item, call, outbox, sequence)
   if #item.jobs == 0 then
     return '', sequence
   end
+  -- Of entries in the outbox: see lua/README.md.
+  local LETTERS = { [''] = 'u', keep = 'n', reject = 'j', replace = 'r', reschedule = 's' }
 
   -- The record in an id that has no entry in the index.
   local function rid_in(class, id)
@@ -67,7 +70,25 @@ local function enqueue_children(item, places, outbox, sequence)
     local named = table.concat(left, ', ', 1, math.min(#left, LEFT_OUT_NAMED))
     local more = #left > LEFT_OUT_NAMED and ' and ' .. #left - LEFT_OUT_NAMED .. ' more' or ''
     return 'not enqueued, because another job has the id: ' .. named .. more
-      .. (left.is_conflict and '. A job of another kind is no duplicate: choose another id' or '')
+  end
+
+  -- Decides about the jobs whose ids are taken, once the others are written. Returns the names of those that are skipped.
+  local function resolve(blocked)
+    local left = {}
+    for _, job in ipairs(blocked) do
+      local disposition, state = 'kept', job.state
+      if not job.is_repeat then
+        flush()
+        sequence_write(sequence)
+        disposition, state = enqueue_contested(job.record, job.class.due, job.class.on_conflict, call.lanes_by_name)
+        sequence = sequence_read()
+      end
+      if disposition == 'kept' or disposition == 'conflict' then
+        local has_ended = state == 'completed' or state == 'cancelled' or state == 'dead'
+        left[#left + 1] = job.field .. ' (' .. (has_ended and state or 'not ended') .. ')'
+      end
+    end
+    return left
   end
 
   -- By `queue/id`: the lanes of the jobs of this completion, and their records with their record ids.
@@ -77,7 +98,7 @@ local function enqueue_children(item, places, outbox, sequence)
   end
   local ids = hmget(KEY.ids, fields)
   local jobs_set, ids_set = stage(KEY.jobs, 'hash').set, stage(KEY.ids, 'hash').set
-  local largest, lookalikes, indexes, left, n, m = 0, false, {}, {}, #jobs_set, #ids_set
+  local largest, lookalikes, indexes, blocked, n, m = 0, false, {}, {}, #jobs_set, #ids_set
   for i, job in ipairs(item.jobs) do
     local class, id, field = job.class, job.id, fields[i]
     local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(class, id, ids[i]))
@@ -88,15 +109,19 @@ local function enqueue_children(item, places, outbox, sequence)
       event_takes, event_follows = event_takes_id(record, records[field] or redis.call('HGET', KEY.jobs, ids[i]))
     end
 
-    if other and not event_takes then
+    local is_blocked, is_repeat = other and not event_takes, false
+    if is_blocked and class.on_conflict == 'keep' then
       local kind = (taken[field] or stored(ids[i] or rid_in(class, id)) or class.place).kind
-      left.is_conflict = left.is_conflict or string.gsub(kind, '%.%-$', '') ~= string.gsub(class.place.kind, '%.%-$', '')
-      left[#left + 1] = field .. ' (' .. other .. ')'
+      is_repeat = string.gsub(kind, '%.%-$', '') == string.gsub(class.place.kind, '%.%-$', '')
+    end
+
+    if is_repeat or is_blocked and not class.shard then
+      blocked[#blocked + 1] = { class = class, field = field, record = record, state = other, is_repeat = is_repeat }
     elseif class.shard and is_cancelled then
       -- This step can't cancel a job in another shard.
-      left[#left + 1] = field .. ' (cancelled)'
+      blocked[#blocked + 1] = { field = field, state = 'cancelled', is_repeat = true }
     elseif class.shard then
-      local letter = (ids[i] == item.rid or was_enqueued_by(field)) and 'c' or 'n'
+      local letter = (ids[i] == item.rid or was_enqueued_by(field)) and 'c' or LETTERS[class.on_conflict]
       local past = class.due < NOW_MS and cmsgpack.pack(past_text(past_fresh(0, 0, class.due_text, '0'))) or ''
       post(outbox, class.shard, item.has_posted and letter or string.upper(letter), past, record)
       taken[field], records[field], item.has_posted = class.place, record, true
@@ -140,7 +165,7 @@ local function enqueue_children(item, places, outbox, sequence)
   if lookalikes then
     hset(KEY.meta, 'lookalikes', '1')
   end
-  for _, place in ipairs(places) do
+  for _, place in ipairs(call.places) do
     if place.new then
       hincr(KEY.totals, place.queue .. ':enqueued', place.new)
     end
@@ -149,5 +174,7 @@ local function enqueue_children(item, places, outbox, sequence)
     -- The end of the job must see that its id belongs to a new job.
     flush()
   end
+
+  local left = resolve(blocked)
   return #left > 0 and left_out_text(left) or '', sequence
 end

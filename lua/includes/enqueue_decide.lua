@@ -196,6 +196,9 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
   local function succeed(job, old, field)
     local earlier = old and job.id_rule ~= 'take_unordered' and follows(old)
     job.options = earlier and options_with(job.options, 'hourhand.follows', earlier) or job.options
+    if earlier and (job.on_conflict == 'replace' or job.on_conflict == 'reschedule') then
+      job.options = options_with(job.options, 'hourhand.supersedes', '1')
+    end
     return create(job, field)
   end
 
@@ -221,12 +224,18 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     put(target, 'hourhand.deadline', deadline and '@' .. digits(deadline))
   end
 
-  -- The job stays in its batch, and keeps its place among the jobs of its id and of its key.
+  -- The job stays in its batch and its ordering key, and keeps its place among the jobs of its id and of its key.
   local function replace(old, job, is_bounded)
     local meta = meta_in(old.options)
+    local ordering_key = not job.gate and meta_value(meta, 'hourhand.ordering_key')
+    if ordering_key then
+      job.lane, job.gate, job.own = old.lane, old.gate, true
+      job.options = options_with(job.options, 'hourhand.ordering_key', ordering_key)
+    end
     local batch = (old.batch or not KEY.open or redis.call('HEXISTS', KEY.members, old.rid) == 1) and meta_value(meta, 'hourhand.batch')
     batch = not job.batch and batch ~= awaited_batch(job) and batch
     local earlier = not old.has_started and meta_value(meta, 'hourhand.follows')
+    local supersedes = not old.has_started and meta_value(meta, 'hourhand.supersedes')
     local inbox = not old.has_started and meta_value(meta, 'hourhand.inbox')
     old.is_first = old.gate == job.gate and old.is_first
     old.replaced, old.past, old.marks, old.attempt, old.crashes = not old.new, nil, {}, '0', 0
@@ -239,6 +248,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       expire_like(old, job)
     end
     put(old, 'hourhand.follows', earlier)
+    put(old, 'hourhand.supersedes', supersedes)
     put(old, 'hourhand.inbox', inbox)
     return 'replaced', job.id, old
   end
@@ -255,6 +265,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       old.record = record_changed(old.record, { delay = base36(due - old.accepted) })
     end
     put(old, 'hourhand.batch', job.batch)
+    put(old, 'hourhand.request', meta_value(meta_in(job.options), 'hourhand.request'))
     expire_like(old, job)
     touch(old)
     return 'rescheduled', job.id, old
@@ -279,21 +290,19 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     return event_takes_id(record, old.record or old.rid and redis.call('HGET', KEY.jobs, old.rid))
   end
 
-  -- Whether an earlier request with the same Idempotency-Key has made `old`.
+  -- Whether an earlier request with the same Idempotency-Key has made or changed `old`. A workflow recognizes repeated events itself.
   local function is_same_request(job, old)
-    local request = meta_value(meta_in(job.options), 'hourhand.request')
-    return request and old.options and not old.new and request == meta_value(meta_in(old.options), 'hourhand.request')
+    local meta = meta_in(job.options)
+    local request = not meta_value(meta, 'hourhand.event') and meta_value(meta, 'hourhand.request')
+    return request and old.options and not old.touched and request == meta_value(meta_in(old.options), 'hourhand.request')
   end
 
   -- Decides about a job without on_conflict.
   local function decide_repeat(job, old, field)
-    if is_same_request(job, old) then
-      return 'kept', job.id, old
-    end
-
     local summary = old.summary or repeats.summary_of(old.record or redis.call('HGET', KEY.jobs, old.rid), old.letter, old.marks)
     local is_recalled = old.lease and string.find(redis.call('HGET', KEY.recalls, old.rid) or '', ' c$')
-    local answer = repeats.answer(job, old.letter, is_recalled or old.marks and old.marks.cancelling, summary)
+    local marks, answer_to = old.marks or {}, job.id_rule and repeats.answer_to_row or repeats.answer
+    local answer = answer_to(job, old.letter, is_recalled or marks.cancelling, summary, marks)
     if answer == 'created' and not old.lasting then
       return succeed(job, old, field)
     end
@@ -308,6 +317,8 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     if old and old.options and job.own and is_same_row(old.options, job.options) then
       -- A row that finds its own job without a recorded result has created that job.
       return job.id_rule and 'created' or 'kept', job.id, old
+    elseif old and is_same_request(job, old) then
+      return 'kept', job.id, old
     end
     local event_takes, event_follows = event_takes_id_from(job, old)
     if event_takes and not event_follows then

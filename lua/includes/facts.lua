@@ -8,9 +8,11 @@ local HIDDEN_FACTS = {
   ['hourhand.completed_us'] = true,
   ['hourhand.unsure_us'] = true,
   ['hourhand.follows'] = true,
+  ['hourhand.supersedes'] = true,
   ['hourhand.made_id'] = true,
   ['hourhand.outbox_after'] = true,
   ['hourhand.stepped_us'] = true,
   ['hourhand.inbox'] = true,
+  ['hourhand.conflict'] = true,
   ['hourhand.caller'] = true,
 }

@@ -142,6 +142,6 @@ local function event_takes_id(record, holder)
   local holder_name = record_value(holder, 'hourhand.event')
 
   local has_other_address = holder_name ~= name or record_value(holder, 'hourhand.to') ~= to
-  local is_first_repeat = holder_payload ~= payload and not record_value(holder, 'hourhand.follows')
-  return kind == holder_kind and (has_other_address or is_first_repeat), holder_name ~= nil
+  local is_further_event = holder_payload ~= payload and not record_value(record, 'hourhand.event_id')
+  return kind == holder_kind and (has_other_address or is_further_event), holder_name ~= nil
 end

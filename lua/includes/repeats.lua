@@ -44,3 +44,11 @@ function repeats.answer(job, letter, is_being_cancelled, summary)
   end
   return not is_after_end and is_equal and 'kept' or 'conflict'
 end
+
+-- The same for the job of an outbox row. `marks` are those of the job that has its id.
+function repeats.answer_to_row(job, letter, is_being_cancelled, summary, marks)
+  local without_age = { lane = job.lane, payload = job.payload, accepted = NOW_MS }
+  local answer = repeats.answer(without_age, letter, is_being_cancelled, summary)
+  local is_too_early = job.accepted < math.floor((marks.cancel_asked_us or 0) / 1000)
+  return answer == 'created' and is_too_early and 'conflict' or answer
+end

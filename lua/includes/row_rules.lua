@@ -13,7 +13,7 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
   -- By `queue/id`: the jobs that rows of this call have made or changed, and those whose rows wait for a runner.
   local changed, busy = {}, {}
 
-  local HAS_EFFECT = { created = true, replaced = true, rescheduled = true, cancelled = true }
+  local HAS_EFFECT = { created = true, replaced = true, rescheduled = true, cancelled = true, asked = true }
   local HAS_NO_EFFECT = { kept = true, superseded = true, not_found = true, too_late = true }
 
   local function answer(row, text)
@@ -49,11 +49,17 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
     return (string.gsub(job.kind, '%.%-$', ''))
   end
 
+  -- Whether the row's conflict may end once a runner has given up `holder`.
+  local function needs_release(job, holder)
+    if job.on_conflict == '' then
+      return holder.lease and redis.call('HGET', KEY.recalls, holder.rid) == recall_text(holder.lease, 'c')
+    end
+    return (job.on_conflict == 'replace' or job.on_conflict == 'reschedule') and served_kind(holder) == job.lane.serves
+  end
+
   local function conflict_of(row, state, due)
-    local job = row.job
-    local moves_holder = job.on_conflict == 'replace' or job.on_conflict == 'reschedule'
-    local holder = moves_holder and job_named(job.lane.queue, job.id, '')
-    if busy[row.field] or holder and served_kind(holder) == job.lane.serves and is_busy(row, holder) then
+    local holder = job_named(row.job.lane.queue, row.job.id, '')
+    if busy[row.field] or holder and needs_release(row.job, holder) and is_busy(row, holder) then
       return 'busy'
     end
     return 'conflict ' .. state .. ' ' .. due
@@ -113,6 +119,9 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
       return reschedule_job(row, job, lane)
     end
     local verdict = new_canceller(row.message, policy)(job, lane)
+    if verdict == 'asked' and not job_is_held(job) then
+      return 'asked'
+    end
     return (verdict == 'done' or verdict == 'asked') and 'cancelled' or 'too_late'
   end
 

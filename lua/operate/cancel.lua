@@ -23,7 +23,11 @@ local function read_rid(lane)
   return rid_named(lane.queue, arguments.texts(2))
 end
 
-local answers = each_job(arguments, bytes_max, lanes, new_canceller(message, policy), read_rid)
+local cancel = new_canceller(message, policy)
+local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
+  job.past.marks.cancel_asked_us = NOW_US
+  return cancel(job, lane)
+end, read_rid)
 finish_counts()
 flush()
 retain()

@@ -19,6 +19,7 @@
 --- @include name
 --- @include order
 --- @include outbox
+--- @include follow_ups
 
 local OUTBOX, ONCE = KEYS[#KEYS - 1], KEYS[#KEYS]
 local once_seconds, from_shard, must_have_arrived = arguments.texts(3)
@@ -80,6 +81,25 @@ local function owner_here(job, field)
   return taken[field] and {} or value and owner_of(value)
 end
 
+-- Decides about a new job whose id is taken, here or in another shard. Returns whether it is skipped.
+local function contest(letter, more, record, is_taken)
+  local RULES = { u = '', j = 'reject', r = 'replace', s = 'reschedule' }
+
+  local job, rule = record_parse('', record), RULES[letter] or 'keep'
+  if is_taken and rule == 'keep' then
+    return true
+  end
+  local past = cmsgpack.unpack(more)
+  local due = past and tonumber(past_parse(past).due) or job.enqueued + job.delay
+
+  hset(KEY.meta, 'record_max', digits(record_max))
+  flush()
+  sequence_write(sequence)
+  local disposition = enqueue_contested(record, due, is_taken and 'conflict' or rule, lanes)
+  sequence, record_max, taken = sequence_read(), tonumber(redis.call('HGET', KEY.meta, 'record_max')), {}
+  return disposition == 'kept' or disposition == 'conflict'
+end
+
 local function arrive(letter, more, record, is_taken)
   local job = record_parse('', record)
   local field = job.queue .. '/' .. job.id
@@ -98,7 +118,7 @@ local function arrive(letter, more, record, is_taken)
       hincr(KEY.totals, job.queue .. ':enqueued', 0)
     end
   elseif is_taken or owner and not event_takes and not (owner.state and letter == 'c') then
-    skipped[#skipped + 1] = field
+    skipped[#skipped + 1] = contest(letter, more, record, is_taken) and field or nil
   else
     local holder = staged.rid or redis.call('HGET', KEY.ids, field)
     local earlier = (event_follows or not event_takes) and follows(last_holder(holder, staged.record))

@@ -2,14 +2,14 @@
 -- commit: writes completions together with their effects (rule 12): new jobs, and changes of state. A step is written
 -- like a completion, but its job returns to its lane.
 --
--- KEYS  the globals; seven for each lane (see includes/lanes.lua), also for that of a hand-over; the due indexes high, normal and low of each
+-- KEYS  the globals; seven for each lane (see includes/lanes.lua), also for those of new jobs with chosen ids; the due indexes high, normal and low of each
 --       lane of the new jobs; each bucket's entries; in a cluster the outbox; the once key
 -- ARGV  seconds for which the answer is kept; lanes; lanes of the new jobs, in the same form; count of buckets,
 --       and for each its name and its limits in entries and bytes (a bucket may come twice, with other limits); count
 --       of policies, and five arguments for each (see includes/finish.lua); count of classes, and for each what its new
 --       jobs share: lane, priority (1 to 3), due time (`+ms` or `@ms`), the record up to the id, the record from after
 --       the times to the payload (see lua/README.md), 1 when their ids contain a record (see includes/name.lua), the
---       shard to which they go through the outbox or '';
+--       shard to which they go through the outbox or '', their on_conflict;
 --       then for each completion: lane, record id, session, token, policy, its event (as in settle.lua), that of a conflict
 --       or '' to keep the lease then, the changes of its marks, those for a conflict, result,
 --       the due time after a step or '', bucket or 0; count of reads, and key and
@@ -26,7 +26,7 @@
 -- in a row the job has to wait, longer each time. Otherwise many jobs on one key would redo each other's work forever.
 -- A conflict without an event writes nothing, and the runner runs the job again.
 --
--- A new job is skipped if another job has its id (includes/ids.lua). The history of the completed job names it. A chain
+-- If another job has the id of a new one, includes/follow_ups.lua decides, and the history of the completed job names a skipped one. A chain
 -- of jobs may reuse the id of the completed job, or of the one that enqueued that.
 --
 -- A cancel means an id. So if a job completes despite its cancel, the new job with its id (a hand-over) is cancelled.
@@ -48,12 +48,10 @@
 --- @include commit_jobs
 
 local once = KEYS[#KEYS]
-local answered = redis.call('GET', once)
-if answered then
-  return answered
+if redis.call('GET', once) then
+  return redis.call('GET', once)
 end
 
-local once_seconds = arguments.text()
 local call = commit_read(arguments)
 
 -- The lease, if the completion's session and token hold it.
@@ -89,14 +87,14 @@ local function check_call()
   for _, bucket in ipairs(call.buckets) do
     expect_room('hash', bucket.key)
   end
-  for _, lane in ipairs(call.lanes) do
-    for part = 1, 7 do
-      expect('zset', lane[part])
-    end
-  end
   for _, place in ipairs(call.places) do
     for part = 1, 3 do
       expect_room('zset', place[part])
+    end
+  end
+  for _, lane in ipairs(call.lanes) do
+    for part = 1, 7 do
+      expect('zset', lane[part])
     end
   end
 end
@@ -181,17 +179,17 @@ local function settle(item, lease, why, note)
   return true
 end
 
--- The answer for a completion whose lease is gone: what an earlier call did.
-local function known(item)
-  local text = redis.call('HGET', KEY.past, item.rid)
-  local past = text and past_parse(text)
-  if past and past.token == item.token and past.session == item.session then
-    return past.marks.conflicts and 'C' or 'D'
-  end
-  return 'S'
-end
-
 local function commit_all()
+  -- The answer for a completion whose lease is gone: what an earlier call did.
+  local function known(item)
+    local text = redis.call('HGET', KEY.past, item.rid)
+    local past = text and past_parse(text)
+    if past and past.token == item.token and past.session == item.session then
+      return past.marks.conflicts and 'C' or 'D'
+    end
+    return 'S'
+  end
+
   local sequence = sequence_read()
   -- The answers of this call by lease, because a removed job keeps no trace.
   local answers, notes, told, volatile, stale = {}, {}, {}, false, 0
@@ -213,7 +211,7 @@ local function commit_all()
         mark_stepped(lease)
       end
       if values then
-        note, sequence = enqueue_children(item, call.places, KEYS[#KEYS - 1], sequence)
+        note, sequence = enqueue_children(item, call, KEYS[#KEYS - 1], sequence)
         sequence = change_state(item, values, sequence)
       end
       if item.cancelled_hand_over then
@@ -247,7 +245,7 @@ local function commit_all()
   end
   local answer = table.concat(answers) .. table.concat(notes)
   if volatile or stale > 0 then
-    redis.call('SET', once, answer, 'EX', once_seconds)
+    redis.call('SET', once, answer, 'EX', call.once_seconds)
   end
   return answer
 end

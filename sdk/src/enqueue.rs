@@ -7,6 +7,7 @@ use hourhand_jobs::__private::{JobFields, to_json_or_empty, to_payload};
 use hourhand_jobs::Job;
 use serde::Serialize;
 
+use crate::OnConflict;
 use crate::steps::refuse_value;
 use crate::{Context, Due, Priority, Raw, Refused, host};
 
@@ -253,6 +254,14 @@ impl Enqueue {
     /// Sets how long the job reserves its id: `"started"`, `"ended"`, or milliseconds from now on.
     pub fn id_until(self, until: impl Into<String>) -> Self {
         self.meta("hourhand.id_until", until)
+    }
+
+    /// Chooses what happens if another job has the [id](Self::id).
+    ///
+    /// By default, a repeat of that job is dropped, and a job that was cancelled before its start gives way. In any other case,
+    /// and after any other conflict, the new job becomes a dead letter. Your own job still completes.
+    pub fn on_conflict(self, rule: OnConflict) -> Self {
+        self.meta("hourhand.on_conflict", rule.as_str())
     }
 
     /// Makes the job an event for the workflow with this id, which has the same kind and queue.

@@ -184,7 +184,8 @@ pub use enqueue::{Enqueue, IntoPayload};
 pub use failure::{Failure, FailureExt};
 pub use handler::Handler;
 pub use hourhand_jobs::{
-    Due, Permanent, Priority, RetryAfter, Snooze, days, hours, milliseconds, minutes, seconds,
+    Due, OnConflict, Permanent, Priority, RetryAfter, Snooze, days, hours, milliseconds, minutes,
+    seconds,
 };
 pub use hourhand_sdk_macros::handler;
 pub use http::HttpError;

@@ -28,19 +28,31 @@ pub trait Job: Sized {
 
 /// What an enqueue does if another job has its id.
 ///
-/// By default, a repeat of that job is dropped, a job that was cancelled before its start gives way, and anything else fails.
+/// By default, a repeat of that job is dropped, a job that was cancelled before its start gives way, and anything else is a conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum OnConflict {
     /// Succeeds, and changes nothing. This is the default with [`id_until`](NewJob::id_until).
     Keep,
-    /// Fails, and changes nothing.
+    /// Is a conflict, and changes nothing.
     Reject,
     /// Overwrites a waiting job, or creates a new job if that one has ended.
     Replace,
     /// Changes the due time of a waiting job, or creates a new job if that one has ended.
     Reschedule,
+}
+
+impl OnConflict {
+    /// The word for this rule in JSON and on the command line.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Keep => "keep",
+            Self::Reject => "reject",
+            Self::Replace => "replace",
+            Self::Reschedule => "reschedule",
+        }
+    }
 }
 
 /// When a job frees its id. By default, that is 12 hours after its end.

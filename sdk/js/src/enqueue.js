@@ -13,6 +13,7 @@ const RESERVED = /** @type {const} */ ([
 ]);
 export const OPTIONS = ["delay", "at", "id", "idUntil", "queue", "priority", "maxAttempts", "timeout", "meta"].concat(
   "deadline",
+  "onConflict",
   RESERVED.map(([option]) => option),
 );
 
@@ -20,7 +21,19 @@ export const OPTIONS = ["delay", "at", "id", "idUntil", "queue", "priority", "ma
 export function enqueue(jobs, kind, payload, options = {}) {
   checkKeys("options of enqueue", options, OPTIONS);
   const job = toNewJob(kind, payload, options);
+  const onConflict = onConflictOf(options);
+  if (onConflict) job.meta.push(["hourhand.on_conflict", onConflict]);
   return refusable(() => jobs.enqueue(job));
+}
+
+/** @type {(options: {id?: unknown, onConflict?: string | undefined}) => string | undefined} */
+export function onConflictOf({ id, onConflict }) {
+  if (onConflict === undefined) return undefined;
+  if (!["keep", "reject", "replace", "reschedule"].includes(onConflict)) {
+    throw wrong("onConflict", '"keep", "reject", "replace" or "reschedule"', onConflict);
+  }
+  if (id === undefined) throw wrong("onConflict", "an id beside it", undefined);
+  return onConflict;
 }
 
 /** @type {(id: string, event: string, options: EventOptions, more?: string[]) => EnqueueOptions} */

@@ -90,8 +90,6 @@ export interface JobOptions extends Omit<EnqueueOptions, "id"> {
   delay?: Duration | undefined;
   /** Unique within the queue. Default: a random UUID. */
   id?: Id | undefined;
-  /** What to do if another job has the id. By default, only a repeat of that job is dropped. */
-  onConflict?: "keep" | "reject" | "replace" | "reschedule" | undefined;
   /** With `"replace"` or `"reschedule"`: the longest total time by which the waiting job can be postponed. */
   atLatest?: Duration | undefined;
   /** Like `deadline`, but only for the first attempt. */

@@ -218,8 +218,10 @@ export interface EnqueueOptions {
   at?: Date | number | undefined;
   /** No attempt starts after this time. A duration counts from the same moment as `delay`. */
   deadline?: Date | Duration | undefined;
-  /** If another job of the queue has this id, nothing is enqueued. */
+  /** Unique within the queue. */
   id?: string | undefined;
+  /** What to do if another job has the id. By default, only a repeat of that job is dropped. */
+  onConflict?: "keep" | "reject" | "replace" | "reschedule" | undefined;
   /** How long no other job may have the id: `"started"`, `"ended"`, or a duration. */
   idUntil?: Duration | undefined;
   /** Default: the kind. */

@@ -158,6 +158,7 @@ class Job:
         at: datetime | None = None,
         deadline: datetime | Duration | None = None,
         id: str | None = None,
+        on_conflict: Literal["keep", "reject", "replace", "reschedule"] | None = None,
         id_until: Literal["started", "ended"] | Duration | None = None,
         queue: str | None = None,
         priority: Priority = "normal",
@@ -172,7 +173,8 @@ class Job:
         """Enqueues a job together with this job's completion, and returns its id.
 
         The payload is written like a result. `delay` counts from the completion, and `at` needs a time zone. If another
-        job of the queue has the `id`, none is enqueued. `id_until` says how long the id stays taken. Jobs with one
+        job of the queue has the `id`, `on_conflict` decides. By default, a repeat of that job is dropped, and a
+        conflict becomes a dead letter. `id_until` says how long the id stays taken. Jobs with one
         `ordering_key` run one at a time, in order. Jobs with one `limit_key` share the limits of a key. A job with
         `after_batch` starts when all jobs of that `batch` have ended, and has their numbers as its payload.
         No attempt starts after the `deadline`: a time, or a duration from the completion.
@@ -190,6 +192,7 @@ class Job:
             "batch": batch,
             "after_batch": after_batch,
             "id_until": id_until,
+            "on_conflict": on_conflict,
         }
         pairs = [(text("key of meta", key), text(f"meta {key}", value)) for key, value in (meta or {}).items()]
         pairs += [(f"hourhand.{name}", text(name, value)) for name, value in reserved.items() if value is not None]

@@ -45,6 +45,10 @@ _VALUES: dict[str, tuple[Callable[[str], bool], str]] = {
         "milliseconds, at most 100 years, or @ and milliseconds since 1970",
     ),
     "event": (is_step_name, STEP_NAME),
+    "on_conflict": (
+        lambda text: text in ("keep", "reject", "replace", "reschedule"),
+        "keep, reject, replace or reschedule",
+    ),
     "at_latest": (_is_ms, "milliseconds"),
     "scheduled_for": (_is_time, "a time such as 2026-12-01T09:00:00Z"),
 }

@@ -143,6 +143,9 @@ impl FollowUpJobs {
             .retain(|(key, _)| !RUNNER_META_KEYS.contains(&key.as_str()));
         let runner_bytes = META_DEPTH.len() + "1".len() + META_PARENT.len() + self.parent.len();
 
+        // The runner reads this entry, and removes it.
+        job.meta.retain(|(key, _)| key != "hourhand.on_conflict");
+
         check_meta_size(&job.meta, runner_bytes)?;
         reserved::check_metadata(&job, &self.inherited)
     }

@@ -379,6 +379,9 @@ macro_rules! conformance {
                 a_job_that_is_being_cancelled_is_no_repeat
                 a_repeated_request_does_not_undo_a_cancel
                 any_job_of_its_kind_repeats_a_hand_over
+                follow_up_jobs_go_by_the_same_rules_and_a_conflict_gets_a_stand_in
+                replace_keeps_the_ordering_key
+                a_job_does_not_wait_for_the_retry_of_one_that_it_supersedes
                 two_retries_run_a_job_once;
             operate::ids:
                 an_id_is_its_jobs_until_some_time_after_its_end

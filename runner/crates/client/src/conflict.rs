@@ -49,7 +49,7 @@ fn why_no_repeat(state: JobState, holder: Option<&JobView>, job: &NewJob) -> &'s
             "that job may have started before its cancel: set on_conflict to replace for a new job"
         }
         JobState::Cancelled => {
-            "this call may have begun before the cancel: enqueue the job again if you still want it"
+            "this enqueue may have begun before the cancel: repeat it if you still want the job"
         }
         _ if holder.is_none() => {
             "that job had another kind or payload: choose another id, or set on_conflict to replace"

@@ -37,7 +37,7 @@ pub fn is_reserved(bucket: &Name) -> bool {
 /// The jobs and state that a handler has written. They are buffered until the attempt completes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct HandlerEffects {
-    /// Jobs to enqueue, each with an id and [`OnConflict::Keep`](crate::job::OnConflict::Keep), in
+    /// Jobs to enqueue, each with an id, in
     /// this order; at most [`CHILDREN_MAX`]. A child whose id is taken is skipped, and the history
     /// records that. A chain may reuse the id of the job that completes, or of the one that
     /// [enqueued](META_PARENT) it.
@@ -181,9 +181,9 @@ impl HandlerEffects {
             child
                 .validate()
                 .map_err(|text| format!("job {index} to enqueue: {text}"))?;
-            if child.id.is_none() || !child.on_conflict.drops_repeats() || child.age_ms != 0 {
+            if child.id.is_none() || child.age_ms != 0 {
                 return Err(format!(
-                    "job {index} to enqueue: expected an id, to keep what has it already, and no age"
+                    "job {index} to enqueue: expected an id, and no age"
                 ));
             }
         }
@@ -278,7 +278,6 @@ pub fn whole_number(value: Option<&[u8]>) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::OnConflict;
 
     #[test]
     fn a_whole_number_is_digits_and_fits_64_bits() {
@@ -334,7 +333,7 @@ mod tests {
             ),
             (
                 children(vec![NewJob {
-                    on_conflict: OnConflict::Reject,
+                    age_ms: 1,
                     ..child.clone()
                 }]),
                 "expected an id",

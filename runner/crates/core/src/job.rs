@@ -232,11 +232,13 @@ impl NewJob {
         }
     }
 
-    /// The rule that applies. `keep` is the default with `id_until`, which merges different jobs on purpose, and for the last job
-    /// of a batch, whose payload the store overwrites. lua/includes/job_reader.lua has the same rule.
+    /// The rule that applies. `keep` is the default with `id_until`, which merges different jobs on purpose, for the last job
+    /// of a batch, whose payload the store overwrites, and for the jobs of a workflow's call. lua/includes/job_reader.lua has the same rule.
     pub fn conflict_rule(&self) -> OnConflict {
         let facts = self.facts();
-        let keeps_by_default = facts.id_until().is_some() || facts.after_batch().is_some();
+        let is_part_of_call = facts.has_caller();
+        let keeps_by_default =
+            facts.id_until().is_some() || facts.after_batch().is_some() || is_part_of_call;
 
         match self.on_conflict {
             OnConflict::Unset if keeps_by_default => OnConflict::Keep,

@@ -45,8 +45,10 @@ spelled! {
         Replaced = "replaced",
         /// It changed a due time.
         Rescheduled = "rescheduled",
-        /// Its job is cancelled, or its runner was asked to stop it.
+        /// Its job is cancelled.
         Cancelled = "cancelled",
+        /// Its job was running, or may have committed. A runner was asked to stop it, but it may still complete.
+        Asked = "asked",
         /// A later row, enqueue or action of an operator overrides it.
         Superseded = "superseded",
         /// It made no job, because the id was taken.
@@ -71,16 +73,14 @@ impl OutboxRowResult {
     pub fn has_effect(self) -> bool {
         matches!(
             self,
-            Self::Created | Self::Replaced | Self::Rescheduled | Self::Cancelled
+            Self::Created | Self::Replaced | Self::Rescheduled | Self::Cancelled | Self::Asked
         )
     }
 
     /// The column `error` of an ignored row.
     pub fn ignored_reason(self) -> Option<&'static str> {
         match self {
-            Self::Kept => {
-                Some("kept: another job has this id: use a new id, on_conflict or id_until")
-            }
+            Self::Kept => Some("kept: an earlier job has this id"),
             Self::NotFound => Some("not_found: no job had this id"),
             Self::TooLate => Some("too_late: the job had already started or ended"),
             _ => None,

@@ -4,14 +4,14 @@
 /** @import { NewJob } from "../checks.js" */
 import { createHash } from "node:crypto";
 import { checkDue, checkId, checkJob, checkName, expect, isLine } from "../checks.js";
-import { asEvent, dueOf, OPTIONS, toNewJob } from "../enqueue.js";
+import { asEvent, dueOf, OPTIONS, onConflictOf, toNewJob } from "../enqueue.js";
 import { refusable } from "../errors.js";
 import { asBytes, checkKeys, toId, toMs, toText, wrong } from "../values.js";
 
 /** @typedef {NewJob & {onConflict: string | undefined, json: string}} CheckedJob */
 /** @typedef {{id: string, queue: string | undefined, kind?: string, due?: NewJob["due"]}} Change A cancel, or a reschedule. */
 
-const JOB_OPTIONS = [...OPTIONS, "onConflict", "expiresIn", "atLatest", "traceparent"];
+const JOB_OPTIONS = [...OPTIONS, "expiresIn", "atLatest", "traceparent"];
 /** The metadata that has a key of its own in the JSON. */
 const LIFTED = /^hourhand\.(ordering_key|limit_key|batch|after_batch|(id_until|deadline|expires_in|at_latest))$/;
 
@@ -21,11 +21,9 @@ const LIFTED = /^hourhand\.(ordering_key|limit_key|batch|after_batch|(id_until|d
  */
 export function checkedJob(kind, payload, options, more = []) {
   checkKeys("options of enqueue", options, [...JOB_OPTIONS, ...more]);
-  const { onConflict, expiresIn, atLatest, traceparent } = options;
-  if (onConflict !== undefined && !["keep", "reject", "replace", "reschedule"].includes(onConflict)) {
-    throw wrong("onConflict", '"keep", "reject", "replace" or "reschedule"', onConflict);
-  }
-  for (const option of /** @type {const} */ (["onConflict", "idUntil", "atLatest"])) {
+  const { expiresIn, atLatest, traceparent } = options;
+  const onConflict = onConflictOf(options);
+  for (const option of /** @type {const} */ (["idUntil", "atLatest"])) {
     if (options[option] !== undefined && options.id === undefined) throw wrong(option, "an id beside it", undefined);
   }
   const given = toNewJob(kind, payload, { ...options, id: options.id === undefined ? undefined : toId(options.id) });

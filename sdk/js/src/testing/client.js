@@ -99,7 +99,7 @@ export class FakeClient extends Client {
   #apply(rows) {
     for (const row of rows) {
       if ("json" in row) {
-        this.#add({ ...row, onConflict: row.onConflict ?? "keep" }, true);
+        this.#add(row, true);
         continue;
       }
       // The runner refuses a row that can mean several jobs, after the commit.

@@ -63,11 +63,9 @@ export function fakeJobs(jobs, inherited, earlier = 0) {
     enqueue(given) {
       const { kind, queue = kind, id = `child-${earlier + jobs.length}`, payload } = given;
       const job = { ...given, queue, id, payload: new Uint8Array(payload) };
-      // A runner replaces these keys.
-      checkJob(
-        { ...job, meta: job.meta.filter(([key]) => !/^hourhand\.(depth|parent|receipt|outbox_row)$/.test(key)) },
-        inherited,
-      );
+      // A runner replaces or removes these keys.
+      const isRunners = /^hourhand\.((depth|parent|receipt|outbox_row)|on_conflict)$/;
+      checkJob({ ...job, meta: job.meta.filter(([key]) => !isRunners.test(key)) }, inherited);
       const lane = `${queue} ${kind}`;
       expect(jobs.length < 2_000, "an attempt may enqueue at most 2000 jobs", "limit");
       expect(payloadBytes + payload.length <= 4 * MIB, "an attempt may enqueue at most 4 MiB of payloads", "limit");

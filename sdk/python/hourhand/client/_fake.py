@@ -100,7 +100,7 @@ class FakeClient(Client):
 
     def _add(self, checked: Checked, is_row: bool = False) -> Enqueued:
         new = _fake_job(checked)
-        keeps_by_default = is_row or "hourhand.id_until" in new.meta or "hourhand.after_batch" in new.meta
+        keeps_by_default = "hourhand.id_until" in new.meta or "hourhand.after_batch" in new.meta
         on_conflict = checked.keys.get("on_conflict", "keep" if keeps_by_default else None)
         job = self._find(new.id, new.queue)
         is_repeat = not on_conflict and job and job.state != "dead" and job.payload_bytes == new.payload_bytes

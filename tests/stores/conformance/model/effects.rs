@@ -13,7 +13,6 @@ use hourhand_store::Settlement;
 
 use super::coverage::StoreRule;
 use super::enqueue::first_due;
-use super::history::SkippedChild;
 use super::state::StoreModel;
 use super::window::TimeWindow;
 
@@ -52,7 +51,7 @@ impl StoreModel {
         parent: u64,
         effects: &HandlerEffects,
         now: TimeWindow,
-    ) -> Option<Vec<SkippedChild>> {
+    ) -> Option<Vec<String>> {
         let values = match &effects.state {
             Some(state) => self.new_values(state)?,
             None => Vec::new(),
@@ -65,11 +64,7 @@ impl StoreModel {
 
             // No child has the id of a finished job: whether that is remembered depends on the exact moment.
             if self.jobs.contains_key(&key) && !self.has_freed_id(child, &key, now) {
-                let is_duplicate = self.jobs[&key].job.kind == child.kind;
-                skipped.push(SkippedChild {
-                    name: format!("{}/{id}", child.queue),
-                    is_duplicate,
-                });
+                skipped.push(format!("{}/{id}", child.queue));
                 continue;
             }
 

@@ -6,7 +6,7 @@ mod repeats;
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::facts::{META_BATCH, set};
+use hourhand_core::job::facts::{META_BATCH, META_SUPERSEDES, set, value};
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::{EnqueueDisposition, EnqueueReply};
@@ -267,6 +267,9 @@ impl StoreModel {
         let key = (new_job.queue.clone(), id.clone());
         self.retained_ids.remove(&key);
         job.follows = self.open_records_of_id(&key, now.lo);
+        if is_debounce(new_job) && !job.follows.is_empty() {
+            set(&mut job.job.meta, META_SUPERSEDES, "1".to_owned());
+        }
 
         self.coverage
             .add_if(!job.follows.is_empty(), StoreRule::JobFollowsEarlierJob);
@@ -296,6 +299,7 @@ impl StoreModel {
         let Some(old) = self.jobs.get(key).cloned() else {
             return;
         };
+        let new_job = &new_job.replacing(&old.job);
 
         let due = TimeWindow::exact(reply.due_ms);
         let mut accepted = now.minus(new_job.age_ms);
@@ -316,6 +320,9 @@ impl StoreModel {
         }
         if !old.has_run {
             job.follows.clone_from(&old.follows);
+            if let Some(flag) = value(&old.job.meta, META_SUPERSEDES) {
+                set(&mut job.job.meta, META_SUPERSEDES, flag.to_owned());
+            }
         }
 
         job.holds_key = old.holds_key && job.gate() == old.gate();

@@ -57,13 +57,6 @@ struct ExpectedError {
     at_us: TimeWindow,
 }
 
-/// A child job that wasn't enqueued, because an unfinished job has its id.
-pub(super) struct SkippedChild {
-    pub(super) name: String,
-    /// Whether that job has the same kind.
-    pub(super) is_duplicate: bool,
-}
-
 /// The history of one job.
 #[derive(Debug, Clone)]
 pub(super) struct JobHistory {
@@ -183,22 +176,19 @@ impl JobHistory {
     }
 
     /// The completion has skipped these new jobs.
-    pub(super) fn skipped_children(&mut self, skipped: &[SkippedChild]) {
+    pub(super) fn skipped_children(&mut self, skipped: &[String]) {
         let Some(event) = self.events.last_mut() else {
             return;
         };
 
         let names: Vec<_> = skipped
             .iter()
-            .map(|job| format!("{} (not ended)", job.name))
+            .map(|name| format!("{name} (not ended)"))
             .collect();
         let mut text = format!(
             "not enqueued, because another job has the id: {}",
             names.join(", ")
         );
-        if skipped.iter().any(|job| !job.is_duplicate) {
-            text.push_str(". A job of another kind is no duplicate: choose another id");
-        }
 
         if let ExpectedMessage::Exactly(Some(note)) = &event.message {
             text = format!("{note}; {text}");

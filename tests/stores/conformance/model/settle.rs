@@ -12,7 +12,6 @@ use hourhand_store::{
 
 use super::coverage::StoreRule;
 use super::effects::effects_to_commit;
-use super::history::SkippedChild;
 use super::job::{ActiveLease, ModelJob, ReportedProgress, owner_of};
 use super::state::{JobKey, StoreModel};
 use super::window::TimeWindow;
@@ -20,7 +19,7 @@ use super::window::TimeWindow;
 /// What became of the effects of a settlement.
 enum CommitResult {
     NoEffects,
-    Committed { skipped: Vec<SkippedChild> },
+    Committed { skipped: Vec<String> },
     Conflict,
 }
 

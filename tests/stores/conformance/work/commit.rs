@@ -325,6 +325,7 @@ pub async fn a_child_whose_id_exists_is_left_as_it_is<B: Fixture>(fixture: B) {
     let (hand, claimed) = parent(store, "p").await;
     let new = |text: &str| NewJob {
         payload: "new".into(),
+        on_conflict: OnConflict::Keep,
         ..job_with_id("child", text)
     };
     let mut all: Vec<NewJob> = ["waits", "runs", "done", "gone", "new"].map(new).to_vec();
@@ -532,7 +533,7 @@ pub async fn effects_against_the_rules_are_refused_and_nothing_is_settled<B: Fix
             ..child.clone()
         }],
         vec![NewJob {
-            on_conflict: OnConflict::Replace,
+            age_ms: 1,
             ..child.clone()
         }],
         vec![

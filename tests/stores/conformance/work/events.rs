@@ -57,7 +57,7 @@ fn events() -> Vec<NewJob> {
 async fn assert_holders(store: &dyn Store) {
     assert_eq!(holder(store, "ended").await, ("1".into(), 0));
     assert_eq!(holder(store, "waiting").await, ("1".into(), 0));
-    assert_eq!(holder(store, "run").await, ("2".into(), 1));
+    assert_eq!(holder(store, "run").await, ("3".into(), 2));
 }
 
 pub async fn only_a_repeat_of_an_event_is_a_duplicate<B: Fixture>(fixture: B) {
@@ -68,7 +68,7 @@ pub async fn only_a_repeat_of_an_event_is_a_duplicate<B: Fixture>(fixture: B) {
     let dispositions = Vec::from_iter(answers.iter().map(|answer| answer.disposition));
     assert_eq!(
         dispositions,
-        [Created, Created, Created, Kept, Created, Kept]
+        [Created, Created, Created, Kept, Created, Created]
     );
     assert_holders(store).await;
     assert_eq!(fixture.audit().await, Vec::<String>::new());

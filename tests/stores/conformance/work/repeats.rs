@@ -1,10 +1,13 @@
 //! The rule for a job without `on_conflict` whose id is taken.
 
-use hourhand_core::job::{JobState, NewJob, facts};
-use hourhand_store::EnqueueDisposition::{self, Conflict, Created, Kept};
+use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict, facts};
+use hourhand_store::EnqueueDisposition::{self, Conflict, Created, Kept, Replaced, Rescheduled};
+use hourhand_store::work::repeats::conflict_job;
 use hourhand_store::{JobChange, JobChangeOutcome, RepairStore, Retention, Store};
+use hourhand_store::{JobListQuery, SettleReply};
 
 use crate::fixture::*;
+use crate::work::commit::{children, committing};
 
 const NO_RECORD: Retention = Retention {
     age_ms: Some(0),
@@ -178,6 +181,20 @@ pub async fn a_repeated_request_does_not_undo_a_cancel<B: Fixture>(fixture: B) {
 
     assert_eq!(answer(store, &request("1f.2e")).await, Kept);
     assert_eq!(answer(store, &request("3d.2e")).await, Created);
+
+    for (hashes, on_conflict, expected) in [
+        ("4c.2e", OnConflict::Replace, Replaced),
+        ("5b.2e", OnConflict::Reschedule, Rescheduled),
+    ] {
+        let job = NewJob {
+            on_conflict,
+            ..request(hashes)
+        };
+        assert_eq!(
+            [answer(store, &job).await, answer(store, &job).await],
+            [expected, Kept]
+        );
+    }
 }
 
 pub async fn any_job_of_its_kind_repeats_a_hand_over<B: Fixture>(fixture: B) {
@@ -196,6 +213,144 @@ pub async fn any_job_of_its_kind_repeats_a_hand_over<B: Fixture>(fixture: B) {
         ..order("a", "page 1")
     };
     assert_eq!(answer(store, &other_kind).await, Conflict);
+}
+
+pub async fn follow_up_jobs_go_by_the_same_rules_and_a_conflict_gets_a_stand_in<B: Fixture>(
+    fixture: B,
+) {
+    let store = fixture.store();
+    let mut runner = ManualRunner::new(store, "s");
+    let mut queues = (0..).map(|number| format!("q{number}"));
+
+    // The payload of the id's job afterwards, and whether there is a stand-in.
+    for (fate, on_conflict, payload, expected, has_stand_in) in [
+        (Fate::Waits, OnConflict::Unset, "first", "first", false),
+        (Fate::Waits, OnConflict::Unset, "second", "first", true),
+        (Fate::Dead, OnConflict::Unset, "first", "first", true),
+        (
+            Fate::CancelledBeforeStart,
+            OnConflict::Unset,
+            "second",
+            "second",
+            false,
+        ),
+        (
+            Fate::CancelledBeforeStart,
+            OnConflict::Keep,
+            "second",
+            "first",
+            false,
+        ),
+        (Fate::Waits, OnConflict::Reject, "first", "first", true),
+        (Fate::Waits, OnConflict::Replace, "second", "second", false),
+        (
+            Fate::Completed,
+            OnConflict::Replace,
+            "second",
+            "second",
+            false,
+        ),
+        (Fate::Runs, OnConflict::Replace, "second", "first", true),
+        (
+            Fate::Waits,
+            OnConflict::Reschedule,
+            "second",
+            "first",
+            false,
+        ),
+    ] {
+        let case = format!("{fate:?} {on_conflict:?} {payload}");
+        let queue = queues.next().expect("a name");
+        prepare(&mut runner, store, &queue, fate, KEEP).await;
+
+        let child = NewJob {
+            on_conflict,
+            due: DueTime::In(60_000),
+            ..order(&queue, payload)
+        };
+        for _repeat in 0..2 {
+            enqueue_one(store, &job("parent")).await;
+            let parent = runner.claim_one("parent").await;
+            let end = committing(&parent, children(std::slice::from_ref(&child)));
+            assert_eq!(
+                runner.settle_all(&[end]).await,
+                [SettleReply::Done],
+                "{case}"
+            );
+        }
+
+        let query = JobListQuery {
+            queue: Some(name(&queue)),
+            limit: 10,
+            ..JobListQuery::default()
+        };
+        let views = list_all(store, &query).await;
+        let holder = views.iter().find(|view| view.job.id == id("order-41"));
+        assert_eq!(holder.expect("a job").job.payload, expected, "{case}");
+
+        let stand_in = conflict_job(&child, &id("order-41"));
+        let stand_ins = views
+            .iter()
+            .filter(|view| view.job.id.as_str().starts_with("conflict-"));
+        let found: Vec<_> = stand_ins
+            .map(|view| (Some(&view.job.id), &view.job.meta, view.state))
+            .collect();
+        let wanted =
+            has_stand_in.then_some((stand_in.id.as_ref(), &stand_in.meta, JobState::Ready));
+        assert_eq!(found, Vec::from_iter(wanted), "{case}");
+    }
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+pub async fn replace_keeps_the_ordering_key<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut first = order("a", "first");
+    facts::set(
+        &mut first.meta,
+        facts::META_ORDERING_KEY,
+        "account".to_owned(),
+    );
+    enqueue_one(store, &first).await;
+
+    let second = NewJob {
+        on_conflict: OnConflict::Replace,
+        ..order("a", "second")
+    };
+    assert_eq!(answer(store, &second).await, Replaced);
+    let replaced = view(store, &id("order-41")).await.job;
+    assert_eq!(
+        (replaced.key(), &replaced.payload),
+        (first.key(), &second.payload)
+    );
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+pub async fn a_job_does_not_wait_for_the_retry_of_one_that_it_supersedes<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut runner = ManualRunner::new(store, "s");
+    let debounced = |payload| {
+        let mut job = NewJob {
+            on_conflict: OnConflict::Replace,
+            ..order("a", payload)
+        };
+        facts::set(&mut job.meta, facts::META_ID_UNTIL, "started".to_owned());
+        job
+    };
+    enqueue_one(store, &debounced("old")).await;
+    let old = runner.claim_one("a").await;
+    enqueue_one(store, &debounced("new")).await;
+    let asked_ms = view(store, &id("order-41")).await.due_ms;
+    assert_eq!(
+        runner.claim(&["a"], 1).await.len(),
+        0,
+        "it waits for a running job"
+    );
+
+    runner.settle(&old, retry(3_600_000)).await;
+    let new = runner.claim_when_due("a").await;
+    assert_eq!(new.job.payload, "new");
+    assert!(new.due_ms > asked_ms);
+    assert_eq!(new.marks.due_ms_before_postponing(new.due_ms), asked_ms);
 }
 
 pub async fn two_retries_run_a_job_once<B: Fixture>(fixture: B) {

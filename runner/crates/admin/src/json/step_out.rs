@@ -43,7 +43,7 @@ pub struct WorkflowStepOut {
     pub other_names: Vec<String>,
     /// The name of the event that has ended a wait.
     pub event: Option<String>,
-    /// Repeats of events that were dropped although their payload differed. A completed job has them in its log.
+    /// Events that version 0.6 has dropped as repeats although their payload differed. A completed job has them in its log.
     pub warnings: Vec<String>,
     #[serde(skip)]
     pub holds_failure: bool,

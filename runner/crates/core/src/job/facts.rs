@@ -21,8 +21,8 @@ pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 
 /// All reserved metadata keys.
 #[rustfmt::skip]
-pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 30] = [
-    define(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
+pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 32] = [
+    define(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::ALL),
     define(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
     define(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::ALL),
     define(META_AFTER_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
@@ -47,10 +47,12 @@ pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 30] = [
     define(META_COMPLETED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_UNSURE, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_FOLLOWS, MetaValueType::Records, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
+    define(META_SUPERSEDES, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
     define(META_MADE_ID, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
+    define(META_CONFLICT, MetaValueType::JobId, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
 ];
 

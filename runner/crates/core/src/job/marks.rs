@@ -24,8 +24,14 @@ spelled! {
         RequeuedAt = "requeued_us",
         /// When an operator last rescheduled it. An older row of an outbox table doesn't undo that.
         RescheduledAt = "rescheduled_us",
+        /// The due time that it had before claims postponed it behind an earlier job of its id.
+        PostponedFrom = "postponed_from_us",
+        /// The due time that the last such claim gave it.
+        PostponedTo = "postponed_to_us",
         /// When it last ended as cancelled.
         CancelledAt = "cancelled_us",
+        /// When it was last cancelled in another way than by a row of an outbox table. An older row doesn't undo that.
+        CancelAskedAt = "cancel_asked_us",
         /// When it last became a dead letter.
         DiedAt = "dead_us",
         /// A runner was lost with it since its last completion.
@@ -144,6 +150,24 @@ impl JobMarks {
     /// Whether it gets no further attempt, and only waits for a runner to look for its receipt.
     pub fn is_ending(&self) -> bool {
         self.has(Mark::Cancelling) || self.has(Mark::Dying)
+    }
+
+    /// The due time that was asked for, if a job is due at `due_ms` only because claims have postponed it.
+    pub fn due_ms_before_postponing(&self, due_ms: u64) -> u64 {
+        if self.get(Mark::PostponedTo) == due_ms.saturating_mul(1_000) {
+            self.get(Mark::PostponedFrom) / 1_000
+        } else {
+            due_ms
+        }
+    }
+
+    /// Records that a claim has moved the due time. lua/includes/claim/postponing.lua has the same rule.
+    pub fn record_postponing(&mut self, from_ms: u64, to_ms: u64) {
+        self.set(
+            Mark::PostponedFrom,
+            self.due_ms_before_postponing(from_ms) * 1_000,
+        );
+        self.set(Mark::PostponedTo, to_ms * 1_000);
     }
 
     /// Records an operator's retry. lua/includes/requeue.lua has the same rule.

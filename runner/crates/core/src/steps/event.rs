@@ -245,16 +245,15 @@ pub fn from_meta(job: NewJob) -> Result<NewJob, InvalidEventError> {
 /// Whether a new event takes its id from this unfinished or kept job, which would otherwise swallow
 /// it as a duplicate. lua/includes/holders.lua has the same rule.
 ///
-/// A repeat with another payload follows the first event, so that the run gets its warning. One
-/// such repeat is enough.
+/// An event without an id follows an earlier one with another payload, because it is no repeat.
 pub fn takes_id_from(event: &NewJob, holder: &Job) -> bool {
     let address = event.facts().event_run_id().zip(event.facts().event_name());
     if address.is_none() || event.kind != holder.kind {
         return false;
     }
 
-    let is_first_repeat = event.payload != holder.payload && holder.follows().next().is_none();
-    address != holder.event() || is_first_repeat
+    let is_further_event = event.facts().event_id().is_none() && event.payload != holder.payload;
+    address != holder.event() || is_further_event
 }
 
 impl Job {

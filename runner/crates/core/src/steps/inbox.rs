@@ -9,14 +9,15 @@ mod tests;
 use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::event::{EventDeliveryResult, WorkflowEventRef};
 use super::{EVENT_BYTES_MAX, RawJson, Step};
+use crate::hex;
 
 /// How many ids of read events a run passes to the run to which it hands over.
 const HANDED_IDS_MAX: usize = 100;
-/// How many names of dropped repeats an inbox has room for.
-const DROPPED_NAMES_MAX: usize = 10;
+const DIGEST_BYTES: usize = 8;
 
 /// The events that have reached a run. It is stored as JSON, so its keys can't change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +28,7 @@ pub struct EventInbox {
     /// The last events that were read before a hand-over.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     read_earlier: Vec<WorkflowEventRef>,
-    /// How many repeats with another payload were dropped, by name.
+    /// How many events with another payload an earlier version has dropped as repeats, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     dropped: BTreeMap<String, u64>,
 }
@@ -42,6 +43,35 @@ pub struct IncomingWorkflowEvent<'a> {
     pub steps: &'a [Step],
     /// Whether the run has completed, expired or was cancelled.
     pub has_ended: bool,
+}
+
+impl IncomingWorkflowEvent<'_> {
+    /// For an event without an id that differs from the first one of its name: the same event with an id that follows from its
+    /// value. So only an equal event repeats it.
+    pub fn as_further_event(&self) -> Option<WorkflowEventRef> {
+        let first_value = match self.reading_step() {
+            Some(step) => step.value.as_ref(),
+            None => self.stored_value,
+        };
+        if self.event.id.is_some() || first_value?.is_equivalent(self.value) {
+            return None;
+        }
+
+        let mut value: serde_json::Value =
+            serde_json::from_str(self.value.as_str()).unwrap_or_default();
+        value.sort_all_objects();
+        let digest = Sha256::digest(value.to_string());
+        Some(WorkflowEventRef {
+            name: self.event.name.clone(),
+            id: Some(format!("#{}", hex::encode(&digest[..DIGEST_BYTES]))),
+        })
+    }
+
+    fn reading_step(&self) -> Option<&Step> {
+        self.steps
+            .iter()
+            .find(|step| step.event().as_ref() == Some(self.event))
+    }
 }
 
 /// The inbox has no room for a further event.
@@ -61,22 +91,11 @@ impl EventInbox {
         incoming: &IncomingWorkflowEvent<'_>,
     ) -> Result<EventDeliveryResult, InboxFullError> {
         let IncomingWorkflowEvent { event, steps, .. } = *incoming;
-        let reading_step = steps
-            .iter()
-            .find(|step| step.event().as_ref() == Some(event));
 
-        let is_repeat = reading_step.is_some()
+        let is_repeat = incoming.reading_step().is_some()
             || incoming.stored_value.is_some()
             || self.read_earlier.contains(event);
         if is_repeat {
-            let first_value = match reading_step {
-                Some(step) => step.value.as_ref(),
-                None => incoming.stored_value,
-            };
-            let differs = first_value.is_some_and(|first| !first.is_equivalent(incoming.value));
-            if differs && event.id.is_none() {
-                self.count_dropped(&event.name);
-            }
             return Ok(EventDeliveryResult::Repeat);
         }
         if incoming.has_ended {
@@ -176,12 +195,6 @@ impl EventInbox {
             return Err(InboxFullError(self.events.len()));
         }
         Ok(())
-    }
-
-    fn count_dropped(&mut self, name: &str) {
-        if self.dropped.len() < DROPPED_NAMES_MAX || self.dropped.contains_key(name) {
-            *self.dropped.entry(name.to_owned()).or_default() += 1;
-        }
     }
 
     fn is_too_large(&self) -> bool {

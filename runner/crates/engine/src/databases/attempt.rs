@@ -264,7 +264,8 @@ impl DatabaseBackedAttempt {
         if let SandboxOutcome::Completed(result) = &report.outcome
             && receipt_database(&self.handler).is_some()
         {
-            let keeps_large_result = self.handler.keep_results || job.job.facts().has_caller();
+            let keeps_large_result =
+                self.handler.keep_results || job.job.facts().has_caller() || job.job.is_awaited();
             let result = match report.step {
                 Some(_) => None,
                 None => result_to_keep(result.clone(), keeps_large_result),

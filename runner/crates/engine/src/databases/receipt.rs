@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hourhand_core::hex;
 use hourhand_core::job::facts::{META_AFTER_BATCH, META_RECEIPT};
-use hourhand_core::job::{DueTime, Job, NewJob, Priority};
+use hourhand_core::job::{DueTime, Job, NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::Step;
 use hourhand_handlers::schedule::ScheduleSlot;
@@ -170,6 +170,9 @@ struct SerializedFollowUpJob {
     timeout_ms: Option<u64>,
     meta: Vec<(String, String)>,
     payload: String,
+    /// Left out for `keep`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    on_conflict: Option<OnConflict>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -194,6 +197,7 @@ impl SerializedFollowUpJob {
             timeout_ms: job.timeout_ms,
             meta: job.meta.clone(),
             payload: STANDARD.encode(&job.payload),
+            on_conflict: (job.on_conflict != OnConflict::Keep).then_some(job.on_conflict),
         }
     }
 
@@ -211,6 +215,7 @@ impl SerializedFollowUpJob {
             max_attempts: self.max_attempts,
             timeout_ms: self.timeout_ms,
             meta: self.meta,
+            on_conflict: self.on_conflict.unwrap_or(OnConflict::Keep),
             ..NewJob::new(Name::new(&self.kind).ok()?)
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use hourhand_core::job::{ConcurrencyKey, DueTime, JobView, NewJob};
+use hourhand_core::job::{ConcurrencyKey, DueTime, JobView, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::batch::StoreCallSize;
 use hourhand_store::work::outbox_rows::{
@@ -45,7 +45,14 @@ impl PlannedOutboxCommand<'_> {
         let request = self.request;
         let action = match &self.action {
             PlannedOutboxAction::Enqueue(job, id_rule) => {
-                OutboxRowAction::Enqueue(Box::new(request.job_for_call(job)), *id_rule)
+                let mut job = request.job_for_call(job);
+                // A resent row was accepted once, so it is no conflict now.
+                let meets_holder =
+                    matches!(id_rule, IdCollisionRule::Usual | IdCollisionRule::Merge);
+                if job.on_conflict == OnConflict::Unset && meets_holder && !request.is_new() {
+                    job.on_conflict = OnConflict::Keep;
+                }
+                OutboxRowAction::Enqueue(Box::new(job), *id_rule)
             }
             PlannedOutboxAction::Cancel(target) => OutboxRowAction::Cancel(target.clone()),
             PlannedOutboxAction::Reschedule {

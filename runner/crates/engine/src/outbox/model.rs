@@ -32,7 +32,8 @@ const STEPS: usize = 24;
 /// Runs the random steps of one seed, and checks the writes of the jobs.
 async fn simulate_seed(stores: &mut RestorableTestStore, table: &TestOutboxDatabase, seed: u64) {
     let mut rng = SeededRng::new(seed);
-    let generator = RandomOutboxRowGenerator::new(&mut rng, SimulatedDeadlines::MayPass);
+    let generator = RandomOutboxRowGenerator::new(&mut rng, SimulatedDeadlines::MayPass)
+        .with_rule_of_seed(seed);
     let mut simulation = OutboxSimulation::begin(stores, table, rng.fork()).await;
     simulation.log_step(format!("HOURHAND_TEST_SEED={seed} {generator:?}"));
 
@@ -156,7 +157,8 @@ async fn drain_random_rows(
     mode: OutboxDrainMode,
 ) -> impl PartialEq + std::fmt::Debug + use<> {
     let mut rng = SeededRng::new(seed);
-    let generator = RandomOutboxRowGenerator::new(&mut rng, SimulatedDeadlines::NeverPass);
+    let generator = RandomOutboxRowGenerator::new(&mut rng, SimulatedDeadlines::NeverPass)
+        .with_rule_of_seed(seed);
     let mut simulation = OutboxSimulation::begin(stores, table, rng.fork()).await;
     simulation.works_between_calls = false;
 

@@ -196,7 +196,7 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             .is_some_and(|creating_row| creating_row.is_at_or_after(request.row));
         let rejects = job.on_conflict == OnConflict::Reject;
         let replaces = job.on_conflict == OnConflict::Replace;
-        let id_rule = match request.send_state.first_result() {
+        let id_rule = match first_enqueue_result(request, job) {
             Some(OutboxRowResult::Created) if is_done_by_later_job => IdCollisionRule::Usual,
             Some(OutboxRowResult::Created) if meets_workflow && replaces => IdCollisionRule::Usual,
             Some(OutboxRowResult::Created) => self.lost_jobs.rule_for_resend(request, job),
@@ -335,6 +335,14 @@ impl<'a: 'b, 'b> PerJobIdOutboxPlanner<'a, 'b> {
             .iter()
             .any(|earlier| had_effect || earlier.request.is_new())
     }
+}
+
+/// What an enqueue did when its row was first sent. Without a column for results, the table shows only `kept` and `conflict` for a
+/// job without `on_conflict`, so any other sent row has created its job.
+fn first_enqueue_result(request: &ParsedOutboxRow, job: &NewJob) -> Option<OutboxRowResult> {
+    let is_implied = !request.is_new() && job.on_conflict == OnConflict::Unset;
+    let implied = is_implied.then_some(OutboxRowResult::Created);
+    request.send_state.first_result().or(implied)
 }
 
 fn is_waiting(view: &JobView) -> bool {

@@ -149,7 +149,7 @@ impl ParsedOutboxRow {
             || facts.deadline().is_some()
             || facts.expires_in_ms().is_some()
             || facts.after_batch().is_some();
-        frees_id || job.on_conflict != OnConflict::Keep
+        frees_id || !job.on_conflict.drops_repeats()
     }
 
     /// The due time of a reschedule, for a call of the store that is made now.
@@ -219,10 +219,11 @@ fn parse_action(
                 None => generate_job_id(row)?,
             };
             job.id = Some(id.clone());
-            // The plan's rules for late and resent rows rely on `keep`.
-            if job.on_conflict == OnConflict::Unset {
-                job.on_conflict = OnConflict::Keep;
-            }
+            job.on_conflict = if has_explicit_id {
+                job.conflict_rule()
+            } else {
+                OnConflict::Keep
+            };
             job.meta
                 .push((META_OUTBOX_ROW.to_owned(), row.id().to_string()));
 

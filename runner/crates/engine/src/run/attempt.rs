@@ -215,7 +215,7 @@ impl<'a> JobAttempt<'a> {
 
         let retry = AttemptRetrySettings {
             backoff: handler.backoff,
-            keep_results: handler.keep_results,
+            keep_results: handler.keep_results || job.job.is_awaited(),
             ..default_retry_settings(job)
         };
         let (started_at, started_boot_time) = *job
@@ -255,10 +255,14 @@ pub(crate) fn build_attempt_details(
     started_boot_time: BootTime,
 ) -> AttemptDetails {
     let started_us = job.clock.us_at(started_at);
+    let asked_ms = job
+        .marks
+        .due_ms_before_postponing(job.due_ms)
+        .max(job.job.enqueued_ms);
     AttemptDetails {
         started_us,
         duration_us: boot_time().since(started_boot_time).as_micros() as u64,
-        lateness_us: started_us.saturating_sub(job.ready_ms().saturating_mul(1_000)),
+        lateness_us: started_us.saturating_sub(asked_ms.saturating_mul(1_000)),
         runner: executor.session.runner_name.clone(),
         handler: handler.hash.clone(),
         ..AttemptDetails::default()

@@ -101,19 +101,34 @@ impl WorkflowStepDriver {
             return Ok(None);
         };
 
-        let (stored_value, is_still_leased) =
+        let value = RawJson::of_event(&job.payload);
+        let has_ended = recipient.has_ended(self.now_ms());
+        let (mut stored_value, is_still_leased) =
             tokio::try_join!(run.unread_value(store, event), self.is_still_leased(event))?;
         if !is_still_leased {
             return Ok(Some(self.released_settlement()));
         }
 
+        let as_sent = IncomingWorkflowEvent {
+            event,
+            value: &value,
+            stored_value: stored_value.as_ref(),
+            steps: &run.steps,
+            has_ended,
+        };
+        let further_event = as_sent.as_further_event();
+        if let Some(further_event) = &further_event {
+            stored_value = run.unread_value(store, further_event).await?;
+        }
+        let event = further_event.as_ref().unwrap_or(event);
+
         let wakes = recipient.is_parked_for(&run, event);
         let arrival = IncomingWorkflowEvent {
             event,
-            value: &RawJson::of_event(&job.payload),
+            value: &value,
             stored_value: stored_value.as_ref(),
             steps: &run.steps,
-            has_ended: recipient.has_ended(self.now_ms()),
+            has_ended,
         };
         let delivery = match run.inbox.receive(&arrival) {
             Ok(delivery) if arrival.has_ended => {

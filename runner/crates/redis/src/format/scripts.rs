@@ -145,6 +145,7 @@ includes!(
     "finding",
     "finish",
     "flush",
+    "follow_ups",
     "gates",
     "globals",
     "holders",

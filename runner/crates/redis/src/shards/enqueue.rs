@@ -168,7 +168,7 @@ impl ClusterStore {
     }
 
     /// The answer for a job whose id a job in this state has, in another shard. `Created` if it may take the id.
-    async fn answer_for_taken_id(
+    pub(super) async fn answer_for_taken_id(
         &self,
         job: &NewJob,
         id: &JobId,
@@ -212,7 +212,7 @@ impl ClusterStore {
 
     /// Whether a job whose id is [taken](ShardChoiceForNewJob::IdTaken) is a duplicate. Otherwise it is
     /// in conflict.
-    pub(super) async fn is_duplicate(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
+    async fn is_duplicate(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
         let holders = self.find(Some(&job.queue), id).await?;
         let is_same_kind = holders.iter().all(|holder| holder.job.kind == job.kind);
         let is_same_job = holders

@@ -42,9 +42,9 @@ enum ShardRelayTargetStatus {
 }
 
 // The letters of an entry (lua/README.md). A job with any other letter moves without its id.
-const NEW_JOB: char = 'n';
+const NEW_JOB: [char; 3] = ['n', 'u', 'j'];
 /// A new job that may take its id from a finished job.
-const NEW_JOB_TAKING_ID: char = 'c';
+const NEW_JOB_TAKING_ID: [char; 3] = ['c', 'r', 's'];
 const JOB_MOVING_WITH_ID: char = 'm';
 
 /// A job on its way to another shard.
@@ -89,14 +89,15 @@ impl ShardOutboxEntry {
     /// The input for choosing the entry's shard. An existing job that moves goes to shard 0, and
     /// needs no check of its id.
     fn shard_routing(&self, from: usize) -> JobShardRoutingFields<'_> {
-        let is_new = matches!(self.letter, NEW_JOB | NEW_JOB_TAKING_ID);
+        let takes_id = NEW_JOB_TAKING_ID.contains(&self.letter);
+        let is_new = takes_id || NEW_JOB.contains(&self.letter);
 
         JobShardRoutingFields {
             queue: &self.job.queue,
             id: is_new.then_some(&self.job.id),
             has_gate: self.has_gate() || !is_new,
             is_event: self.job.event().is_some(),
-            takes_id: self.letter == NEW_JOB_TAKING_ID,
+            takes_id,
             relayed: Some(ShardOutboxEntryRef {
                 from,
                 to: self.target_shard,
@@ -264,7 +265,7 @@ impl ClusterStore {
         entries: &[&ShardOutboxEntry],
     ) -> Result<Option<usize>, StoreError> {
         let store = self.shard(to);
-        let lanes = NumberedLanes::new(entries.iter().map(|entry| entry.lane.clone()));
+        let lanes = NumberedLanes::new(entries.iter().map(|entry| entry.lane.clone())).with_twins();
         let [_, outbox, _] = store.keys.sharding_keys();
         let keys = [store.lane_keys(&lanes), vec![outbox, String::new()]].concat();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();

@@ -6,6 +6,7 @@ use std::collections::{HashMap, HashSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
+use hourhand_store::EnqueueDisposition;
 use hourhand_store::work::outbox_rows::{OutboxRowAction, OutboxRowBatch, OutboxRowReply};
 use hourhand_store::{ApplyOutboxRows, JobRef, StoreError};
 
@@ -143,7 +144,8 @@ impl ClusterStore {
                     OutboxRowAction::Enqueue(new_job, _),
                 ) => {
                     let Some(id) = &new_job.id else { continue };
-                    let reply = if self.is_duplicate(new_job, id).await? {
+                    let answer = self.answer_for_taken_id(new_job, id, state).await?;
+                    let reply = if answer == EnqueueDisposition::Kept {
                         OutboxRowReply::Result(OutboxRowResult::Kept)
                     } else {
                         OutboxRowReply::Conflict(state, due_ms)

@@ -62,10 +62,11 @@ impl RedisStore {
         &self,
         settlements: &[Settlement],
     ) -> Result<Vec<SettleReply>, StoreError> {
-        // The script may have to cancel a hand-over.
-        let hand_overs = follow_up_jobs(settlements).filter(|job| job.is_hand_over());
+        // The script may have to cancel a hand-over, or to change the job that has a chosen id.
+        let chosen =
+            follow_up_jobs(settlements).filter(|job| job.facts().generated_id_prefix().is_none());
         let own_lanes = settlements.iter().map(|settlement| settlement.lane.clone());
-        let lanes = NumberedLanes::new(own_lanes.chain(hand_overs.map(Lane::from))).with_twins();
+        let lanes = NumberedLanes::new(own_lanes.chain(chosen.map(Lane::from))).with_twins();
         let child_lanes = NumberedLanes::new(follow_up_jobs(settlements).map(Lane::from));
         let buckets = distinct_buckets(settlements);
 
@@ -266,7 +267,7 @@ pub(crate) fn encode_record_header(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
 struct FollowUpJobTemplates<'a> {
     lanes: &'a NumberedLanes,
     guard: Option<&'a ShardWritePreconditions>,
-    numbers: HashMap<[Vec<u8>; 7], usize>,
+    numbers: HashMap<[Vec<u8>; 8], usize>,
     args: Vec<Vec<u8>>,
 }
 
@@ -299,6 +300,7 @@ impl<'a> FollowUpJobTemplates<'a> {
             before_payload,
             has_record_id.into(),
             shard.into(),
+            job.conflict_rule().as_str().into(),
         ];
 
         let next_number = self.numbers.len() + 1;

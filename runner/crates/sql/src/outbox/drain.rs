@@ -152,7 +152,7 @@ impl LockedOutboxTable {
 
     /// Marks rows as sent at this time. Without a result, they keep the one that they have.
     ///
-    /// If a resend `needs_result` and the table lacks that column, the word goes into `error`.
+    /// If the table lacks that column, and a resend `needs_result` or a cancel may have come too late, the word goes into `error`.
     pub async fn mark_sent(
         &mut self,
         rows: &[i64],
@@ -167,7 +167,8 @@ impl LockedOutboxTable {
         if let Some(result) = result {
             let word = result.as_str();
             let has_column = self.session.has_result_column;
-            let result_as_error = (needs_result && !has_column).then_some(word);
+            let must_be_shown = needs_result || result == OutboxRowResult::Asked;
+            let result_as_error = (must_be_shown && !has_column).then_some(word);
 
             match result.ignored_reason().or(result_as_error) {
                 Some(text) => set += &format!(", error = '{text}'"),

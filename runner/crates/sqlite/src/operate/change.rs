@@ -26,7 +26,7 @@ use crate::tables::finish::{
 };
 use crate::tables::holders::JobWithoutPayload;
 use crate::tables::lane_heads::WaitingJobInserter;
-use crate::tables::rows::{JobRow, LeaseRow, STATE_WAITING, WaitingJobRow};
+use crate::tables::rows::{JobHistoryRow, JobRow, LeaseRow, STATE_WAITING, WaitingJobRow};
 use crate::work::logs::start_log_series;
 
 #[async_trait]
@@ -267,6 +267,7 @@ impl<'a> JobChanger<'a> {
 
         job.waiting_row().delete(self.tx)?;
         let mut past = job.past_or_new();
+        self.mark_cancel(&mut past);
         // A runner cancels the job, unless it finds its receipt.
         if past.marks.has(Mark::Unconfirmed) {
             if !past.marks.has(Mark::Cancelling) {
@@ -295,6 +296,12 @@ impl<'a> JobChanger<'a> {
         Ok(JobChangeOutcome::Done)
     }
 
+    fn mark_cancel(&self, past: &mut JobHistoryRow) {
+        if self.is_by_operator {
+            past.marks.set(Mark::CancelAskedAt, self.tx.now_us);
+        }
+    }
+
     /// Adds the cancel request, with its actor, to the history of a leased job. The event has the running attempt's
     /// number, but the stored attempt count is unchanged.
     fn record_cancel_request(&self, job: &JobRow, lease: &LeaseRow) -> Result<(), StoreError> {
@@ -302,6 +309,7 @@ impl<'a> JobChanger<'a> {
         let stored_attempt = std::mem::replace(&mut past.attempt, lease.attempt);
         past.append_event(self.tx, CANCELLING, self.message);
         past.attempt = stored_attempt;
+        self.mark_cancel(&mut past);
         past.save(self.tx, job.record)
     }
 

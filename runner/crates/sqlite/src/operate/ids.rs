@@ -289,6 +289,18 @@ impl JobIdOwner {
         })
     }
 
+    /// See [`Mark::CancelAskedAt`]; 0 if that is unknown.
+    pub(crate) fn cancel_asked_ms(&self) -> u64 {
+        match self {
+            Self::Job { job, .. } => job
+                .row
+                .past
+                .as_ref()
+                .map_or(0, |past| past.marks.get(Mark::CancelAskedAt) / 1_000),
+            Self::Remembered { .. } => 0,
+        }
+    }
+
     pub(crate) fn due_ms(&self) -> u64 {
         match self {
             Self::Job { job, .. } => job.row.due_ms(),

@@ -504,7 +504,22 @@ fn postpone_behind_earlier_jobs(
     let Some(holder) = JobWithoutPayload::load(tx, record)? else {
         return Ok(false);
     };
-    if holder.has_started(tx) || holder.has_expired(tx) || holder.earlier_jobs(tx)?.is_empty() {
+    if holder.has_started(tx) || holder.has_expired(tx) {
+        return Ok(false);
+    }
+
+    // The runner cancels such a job instead of retrying it.
+    let is_superseded = |earlier: &JobWithoutPayload| {
+        let has_used_attempt = earlier
+            .row
+            .past
+            .as_ref()
+            .is_some_and(|past| past.attempt > 0);
+        let waits_for_retry =
+            earlier.row.is_waiting() && has_used_attempt && earlier.has_started(tx);
+        waits_for_retry && holder.job.supersedes(&earlier.job)
+    };
+    if holder.earlier_jobs(tx)?.iter().all(is_superseded) {
         return Ok(false);
     }
 
@@ -515,6 +530,7 @@ fn postpone_behind_earlier_jobs(
     row.waiting_row().delete(tx)?;
     let mut past = row.past_or_new();
     past.due_ms = tx.now_ms + look_ahead_ms + wait_ms;
+    past.marks.record_postponing(row.due_ms(), past.due_ms);
     past.save(tx, record)?;
     WaitingJobInserter::default().insert(tx, &row.waiting_row_with(&past, tx.anchor))?;
     Ok(true)

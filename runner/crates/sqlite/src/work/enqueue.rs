@@ -3,12 +3,13 @@
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::job::facts::{META_FOLLOWS, set};
+use hourhand_core::job::facts::{META_FOLLOWS, META_SUPERSEDES, set};
 use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, Job, JobState, Mark, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
 use hourhand_store::work::outbox_rows::IdCollisionRule;
+use hourhand_store::work::repeats::conflict_job;
 use hourhand_store::{
     EnqueueDisposition, EnqueueJobs, EnqueueReply, JobRef, Lane, Settlement, StoreError,
 };
@@ -82,7 +83,14 @@ pub(crate) fn enqueue_children(
 
     for (index, child) in children.iter().enumerate() {
         let reply = enqueuer.enqueue(index, child)?;
-        if reply.disposition != EnqueueDisposition::Created {
+        if reply.disposition == EnqueueDisposition::Conflict {
+            enqueuer.enqueue(index, &conflict_job(child, &reply.id))?;
+        }
+
+        if matches!(
+            reply.disposition,
+            EnqueueDisposition::Kept | EnqueueDisposition::Conflict
+        ) {
             enqueued.skipped.push((child.queue.clone(), reply));
         } else if child.is_hand_over() {
             enqueued.hand_over = Some(JobRef {
@@ -188,7 +196,7 @@ impl<'a> JobEnqueuer<'a> {
         };
 
         if let JobIdOwner::Job { job: old, .. } = &owner
-            && is_same_row(&old.job.meta, &job.meta)
+            && (is_same_row(&old.job.meta, &job.meta) || self.is_same_request(job, old))
         {
             // A row that finds its own job without a recorded result has created that job.
             let disposition = match id_rule {
@@ -220,10 +228,8 @@ impl<'a> JobEnqueuer<'a> {
             }
         };
 
-        // A follow-up job never conflicts.
-        let has_no_rule = job.conflict_rule() == OnConflict::Unset && self.parent_record.is_none();
-        if !takes_id && has_no_rule {
-            self.resolve_repeat(job, id, &owner, due_ms)
+        if !takes_id && job.conflict_rule() == OnConflict::Unset {
+            self.resolve_repeat(job, id, &owner, due_ms, id_rule.is_some())
         } else if !takes_id {
             self.resolve_conflict(job, id, &owner, due_ms)
         } else if id_rule == Some(IdCollisionRule::TakeUnordered) {
@@ -241,9 +247,11 @@ impl<'a> JobEnqueuer<'a> {
         id: &JobId,
         owner: &JobIdOwner,
         due_ms: u64,
+        is_row: bool,
     ) -> Result<EnqueueReply, StoreError> {
-        let answer = if self.is_same_request(job, owner) {
-            EnqueueDisposition::Kept
+        let answer = if is_row {
+            let holder = owner.to_holder(self.tx)?;
+            holder.answer_to_row(job, self.tx.now_ms, owner.cancel_asked_ms())
         } else {
             owner.to_holder(self.tx)?.answer(job, self.tx.now_ms)
         };
@@ -271,14 +279,17 @@ impl<'a> JobEnqueuer<'a> {
         })
     }
 
-    /// Whether an earlier request with the same `Idempotency-Key` has made `owner`.
-    fn is_same_request(&self, job: &NewJob, owner: &JobIdOwner) -> bool {
-        let (JobIdOwner::Job { job: old, .. }, Some(request)) =
-            (owner, job.facts().request_hashes())
-        else {
+    /// Whether an earlier request with the same `Idempotency-Key` has made or changed `old`. A workflow recognizes repeated events itself.
+    fn is_same_request(&self, job: &NewJob, old: &JobWithoutPayload) -> bool {
+        let request = job.facts().request_hashes();
+        if request.is_none() || job.facts().event_name().is_some() {
             return false;
-        };
-        old.job.request() == Some(request) && !self.created_records.contains(&old.row.record)
+        }
+
+        let record = old.row.record;
+        let is_of_this_call =
+            self.created_records.contains(&record) || self.changed_records.contains(&record);
+        old.job.request() == request && !is_of_this_call
     }
 
     /// Applies the `on_conflict` of a job whose id stays with `owner`.
@@ -349,6 +360,12 @@ impl<'a> JobEnqueuer<'a> {
             .collect();
         if !records.is_empty() {
             set(&mut job.meta, META_FOLLOWS, records.join(" "));
+            if matches!(
+                job.on_conflict,
+                OnConflict::Replace | OnConflict::Reschedule
+            ) {
+                set(&mut job.meta, META_SUPERSEDES, "1".to_owned());
+            }
         }
         Ok(job)
     }
@@ -438,8 +455,12 @@ impl<'a> JobEnqueuer<'a> {
             return Ok(replaces_or_reschedules && waits_for_its_cancel(owner));
         }
 
+        if replaces_or_reschedules {
+            return Ok(true);
+        }
+
         let Some(parent_record) = self.parent_record else {
-            return Ok(replaces_or_reschedules);
+            return Ok(false);
         };
         let qualified_id = format!("{}/{id}", job.queue);
         let parent = JobWithoutPayload::load(self.tx, parent_record)?;

@@ -3,6 +3,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
+use crate::tables::rows::LeaseRow;
 use async_trait::async_trait;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
@@ -171,13 +172,18 @@ impl<'a> OutboxRowApplier<'a> {
                     queue: job.queue.clone(),
                     id: enqueued.id,
                 };
-                let moves_holder = matches!(
-                    job.on_conflict,
-                    OnConflict::Replace | OnConflict::Reschedule
-                );
+                let needs_release = |holder: &JobWithoutPayload| match job.conflict_rule() {
+                    OnConflict::Replace | OnConflict::Reschedule => holder.job.kind == job.kind,
+                    // The id is free once the runner has confirmed the cancel.
+                    OnConflict::Unset => holder
+                        .row
+                        .lease
+                        .as_ref()
+                        .is_some_and(LeaseRow::is_cancel_requested),
+                    OnConflict::Keep | OnConflict::Reject => false,
+                };
                 if let Some(holder) = self.load_job(&job_ref)?
-                    && moves_holder
-                    && holder.job.kind == job.kind
+                    && needs_release(&holder)
                     && self.must_wait_for_runner(command, &holder)?
                 {
                     return Ok(OutboxRowReply::Busy);
@@ -216,7 +222,10 @@ impl<'a> OutboxRowApplier<'a> {
             cancel,
             &self.call.history_message(command)?,
         )?;
+        let is_prefetched =
+            holder.row.lease.is_some() && holder.row.state(self.tx) != JobState::Running;
         Ok(OutboxRowReply::Result(match outcome {
+            JobChangeOutcome::Asked if !is_prefetched => OutboxRowResult::Asked,
             JobChangeOutcome::Done | JobChangeOutcome::Asked => OutboxRowResult::Cancelled,
             JobChangeOutcome::NotFound | JobChangeOutcome::Conflict(_) => OutboxRowResult::TooLate,
         }))

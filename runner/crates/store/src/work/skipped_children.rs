@@ -6,17 +6,13 @@ use hourhand_core::names::Name;
 use hourhand_core::throttled::LogThrottle;
 use parking_lot::Mutex;
 
-use crate::{EnqueueDisposition, EnqueueReply, Settlement};
+use crate::{EnqueueReply, Settlement};
 
 /// How many skipped jobs a message names. Keep in sync with lua/work/commit.lua.
 const NAMED_JOBS_MAX: usize = 5;
-/// How the message ends if a job was skipped as a conflict. lua/work/commit.lua reports that only
-/// in this way.
-const CONFLICT_SUFFIX: &str = ". A job of another kind is no duplicate: choose another id";
 
 /// Limits the log lines: a handler may enqueue existing ids thousands of times, on purpose.
-static INFO_THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-static WARN_THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
 
 /// The message for the history of the completed job; empty if no job was skipped. Keep in sync with
 /// lua/work/commit.lua.
@@ -39,19 +35,15 @@ pub fn text(skipped: &[(Name, EnqueueReply)]) -> String {
         more => format!(" and {more} more"),
     };
 
-    let has_conflict = skipped
-        .iter()
-        .any(|(_, reply)| reply.disposition == EnqueueDisposition::Conflict);
-    let conflict = if has_conflict { CONFLICT_SUFFIX } else { "" };
     format!(
-        "not enqueued, because another job has the id: {}{more}{conflict}",
+        "not enqueued, because another job has the id: {}{more}",
         named.join(", ")
     )
 }
 
 /// Logs jobs that were skipped when they came from another shard, each as `queue/id`.
 pub fn log_arrived(skipped: &[&str]) {
-    let Some(suppressed) = INFO_THROTTLE.lock().admit(monotonic()) else {
+    let Some(suppressed) = THROTTLE.lock().admit(monotonic()) else {
         return;
     };
 
@@ -63,28 +55,15 @@ pub fn log_arrived(skipped: &[&str]) {
     );
 }
 
-/// Logs the message about a settlement's skipped jobs, with a rate limit. A conflict is a warning.
+/// Logs the message about a settlement's skipped jobs, with a rate limit.
 pub fn log(settlement: &Settlement, text: &str) {
-    let is_conflict = text.ends_with(CONFLICT_SUFFIX);
-    let throttle = if is_conflict {
-        &WARN_THROTTLE
-    } else {
-        &INFO_THROTTLE
-    };
-    let Some(suppressed) = throttle.lock().admit(monotonic()) else {
+    let Some(suppressed) = THROTTLE.lock().admit(monotonic()) else {
         return;
     };
 
     let kind = settlement.lane.served_kind();
     let job = settled_job_name(settlement).unwrap_or_default();
-    if is_conflict {
-        tracing::warn!(
-            %kind, job, unsaid = suppressed, text,
-            "a follow-up job is lost: another kind has its id"
-        );
-    } else {
-        tracing::info!(%kind, job, unsaid = suppressed, "completed, but {text}");
-    }
+    tracing::info!(%kind, job, unsaid = suppressed, "completed, but {text}");
 }
 
 /// The settled job as `queue/id`. A settlement has it only in the metadata of its follow-up jobs.

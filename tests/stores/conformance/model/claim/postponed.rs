@@ -18,7 +18,15 @@ impl StoreModel {
         let now_ms = claimed.now_us / 1_000;
         let leased: Vec<JobKey> = claimed.jobs.iter().map(|job| self.key_of(job)).collect();
         let must_wait = |job: &ModelJob, leased: &[JobKey]| {
-            let is_open = |key: &JobKey| self.jobs[key].is_open(now_ms) || leased.contains(key);
+            let is_superseded = |earlier: &ModelJob| {
+                let waits_for_retry =
+                    earlier.is_waiting() && earlier.attempt > 0 && earlier.has_run;
+                waits_for_retry && job.job.supersedes(&earlier.job)
+            };
+            let is_open = |key: &JobKey| {
+                let earlier = &self.jobs[key];
+                earlier.is_open(now_ms) && !is_superseded(earlier) || leased.contains(key)
+            };
             !job.has_ordering_key()
                 && !job.has_run
                 && !job.has_expired(now_ms)

@@ -54,7 +54,7 @@ pub(super) fn random_effects(
     }))
 }
 
-/// A job with a free id, or with the id of a waiting job.
+/// A job with a free id, or with the id of a waiting job of its kind.
 fn random_child(
     random: &mut XorshiftRng,
     model: &StoreModel,
@@ -63,13 +63,13 @@ fn random_child(
 ) -> Option<NewJob> {
     let kind = name(random.pick(&KINDS));
     let queue = queue_for_kind(random, &kind);
-    let id = id(&format!("child{}", random.below(CHILDREN)));
+    let id = id(&format!("child-{kind}{}", random.below(CHILDREN)));
 
     let job_key = (queue.clone(), id.clone());
     let may_free_id = model
         .jobs
         .get(&job_key)
-        .is_some_and(|job| !job.is_waiting() || job.can_expire());
+        .is_some_and(|job| !job.is_waiting() || job.can_expire() || job.job.kind != kind);
     if may_free_id || model.retained_ids.contains_key(&job_key) {
         return None;
     }

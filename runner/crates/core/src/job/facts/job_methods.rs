@@ -1,7 +1,12 @@
 //! Writes and interprets the hidden metadata of a job.
 
-use super::{META_AWAITED, META_MADE_ID, META_REQUEST, ReservedMetadata, is_hidden, set};
-use crate::job::{Job, JobState, JobView, Mark, NewJob, SOURCE_BYTES_MAX};
+use super::{
+    META_AWAITED, META_MADE_ID, META_ORDERING_KEY, META_REQUEST, META_STEPPED, META_SUPERSEDES,
+    ReservedMetadata, is_hidden, set, value,
+};
+use crate::job::{
+    ConcurrencyKey, IdReservation, Job, JobState, JobView, Mark, NewJob, SOURCE_BYTES_MAX,
+};
 use crate::names::{JobId, Name};
 use crate::outcome::capped;
 
@@ -46,6 +51,15 @@ fn has_id_of_parent(facts: ReservedMetadata<'_>, queue: &Name, id: &JobId) -> bo
 }
 
 impl NewJob {
+    /// This job as it takes the place of `old`. Without a key of its own, it stays in the order of `old`.
+    pub fn replacing(&self, old: &Job) -> Self {
+        let mut job = self.clone();
+        if let (None, Some(ConcurrencyKey::Ordering(key))) = (self.key(), old.key()) {
+            set(&mut job.meta, META_ORDERING_KEY, key.to_owned());
+        }
+        job
+    }
+
     /// See [`Job::is_hand_over`].
     pub fn is_hand_over(&self) -> bool {
         let has_parents_id = |id| has_id_of_parent(self.facts(), &self.queue, id);
@@ -75,6 +89,19 @@ impl Job {
         self.facts()
             .generated_id_prefix()
             .is_some_and(|prefix| self.id.as_str().starts_with(prefix))
+    }
+
+    /// Whether a debounce can make its retries needless: it frees its id by starting. A workflow goes on, because it is half done.
+    pub fn can_be_superseded(&self) -> bool {
+        self.facts().id_until() == Some(IdReservation::Started)
+            && value(&self.meta, META_STEPPED).is_none()
+    }
+
+    /// Whether it takes the place of the retries of an earlier job of its id. lua/includes/claim/postponing.lua has the same rule.
+    pub fn supersedes(&self, earlier: &Self) -> bool {
+        value(&self.meta, META_SUPERSEDES).is_some()
+            && self.kind == earlier.kind
+            && earlier.can_be_superseded()
     }
 
     /// Whether a command waits for its end.

@@ -69,6 +69,8 @@ pub const META_UNSURE: &str = "hourhand.unsure_us";
 /// The records of the earlier jobs of its id that had not ended when the job took that id,
 /// separated by spaces. Claims postpone the job until they have. The stores write it.
 pub const META_FOLLOWS: &str = "hourhand.follows";
+/// Set if the job has got [`META_FOLLOWS`] as a debounce, with `replace` or `reschedule`. The stores write it.
+pub const META_SUPERSEDES: &str = "hourhand.supersedes";
 /// For the job of an outbox row that committed late: the later row that took the id first, as
 /// `SEQ/CREATED`.
 /// Only jobs that version 0.4 stored have it. Nothing reads it.
@@ -83,3 +85,7 @@ pub const META_STEPPED: &str = "hourhand.stepped_us";
 pub const META_INBOX: &str = "hourhand.inbox";
 /// For the child of a call, and for that call's events: the calling run, as JSON.
 pub const META_CALLER: &str = "hourhand.caller";
+/// For the stand-in of a follow-up job with a conflict: the id that it was to have.
+pub const META_CONFLICT: &str = "hourhand.conflict";
+/// How a handler passes the `on_conflict` of a follow-up job to the runner. No job is stored with it.
+pub const META_ON_CONFLICT: &str = "hourhand.on_conflict";

@@ -20,12 +20,23 @@ impl SimulatedRun {
             id: parts.next(),
         };
         let value = RawJson::of_event(json.as_bytes());
-        let stored = self.stored.iter().find(|(other, _)| *other == event);
+        let stored_value = |event: &WorkflowEventRef| {
+            let stored = self.stored.iter().find(|(other, _)| other == event);
+            stored.map(|(_, value)| value)
+        };
 
+        let as_sent = IncomingWorkflowEvent {
+            event: &event,
+            value: &value,
+            stored_value: stored_value(&event),
+            steps: &self.steps,
+            has_ended: self.has_ended,
+        };
+        let event = as_sent.as_further_event().unwrap_or(event.clone());
         let delivery = self.inbox.receive(&IncomingWorkflowEvent {
             event: &event,
             value: &value,
-            stored_value: stored.map(|(_, value)| value),
+            stored_value: stored_value(&event),
             steps: &self.steps,
             has_ended: self.has_ended,
         })?;
@@ -79,20 +90,24 @@ fn events_with_ids_are_read_once_in_order() {
     assert_eq!(run.send("status@c", "4"), Delivered);
     assert_eq!(run.send("status@b", "5"), Repeat);
     assert_eq!([run.read("status"), run.read("status")], ["4", TIMED_OUT]);
-    assert_eq!(run.inbox.warnings().count(), 0);
 }
 
 #[test]
-fn only_a_repeat_with_another_value_is_a_warning() {
+fn an_event_without_an_id_is_a_repeat_only_if_its_value_is_equal() {
     let mut run = SimulatedRun::default();
     run.send("status", r#"{"a":1,"b":2}"#);
     assert_eq!(run.send("status", r#"{"b": 2, "a": 1}"#), Repeat);
-    assert_eq!(run.inbox.warnings().count(), 0);
+    assert_eq!(run.send("status", r#"{"a":2,"b":2}"#), Delivered);
+    assert_eq!(run.send("status", r#"{"b": 2, "a": 2}"#), Repeat);
 
-    assert_eq!(run.send("status", "2"), Repeat);
-    run.read("status");
+    assert_eq!(run.read("status"), r#"{"a":1,"b":2}"#);
+    assert_eq!(run.send("status", "3"), Delivered);
+    assert_eq!(
+        [run.read("status"), run.read("status")],
+        [r#"{"a":2,"b":2}"#, "3"]
+    );
     assert_eq!(run.send("status", "3"), Repeat);
-    assert_eq!(run.inbox.dropped["status"], 2);
+    assert_eq!(run.read("status"), TIMED_OUT);
 }
 
 #[test]

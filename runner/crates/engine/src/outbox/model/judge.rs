@@ -102,6 +102,8 @@ impl OutboxInvariantChecker {
                 None => {}
             }
 
+            self.check_repeat(index, report)?;
+
             let has_removed_job = matches!(
                 report,
                 ReportedRowStatus::Sent(OutboxRowResult::Replaced | OutboxRowResult::Cancelled)
@@ -121,6 +123,32 @@ impl OutboxInvariantChecker {
             }
         }
         Ok(())
+    }
+
+    /// A row without a rule may be dropped only as a repeat of a job that nothing has cancelled. After a loss of data, or a row that
+    /// was tried twice, the table doesn't show which job that was.
+    fn check_repeat(&self, index: usize, report: ReportedRowStatus) -> Result<(), String> {
+        let row = &self.rows[index].row;
+        let is_order_known =
+            self.rows_before_loss == 0 && !self.rows.iter().any(|row| row.is_out_of_order);
+        if !row.has_no_rule()
+            || report != ReportedRowStatus::Sent(OutboxRowResult::Kept)
+            || !is_order_known
+        {
+            return Ok(());
+        }
+
+        let cancelled = Some(ReportedRowStatus::Sent(OutboxRowResult::Cancelled));
+        let is_repeat = self.holder_before(index).is_some_and(|holder| {
+            let mut between = self.later_rows(holder).filter(|later| *later < index);
+            self.rows[holder].row.payload(holder) == row.payload(index)
+                && !between.any(|later| self.rows[later].report == cancelled)
+        });
+        if is_repeat {
+            Ok(())
+        } else {
+            Err(format!("row {index} was dropped, although it is no repeat"))
+        }
     }
 
     /// Call it once all rows are marked, and all jobs have ended.

@@ -59,6 +59,20 @@ impl SimulatedOutboxRow {
             || self.action == SimulatedRowAction::Enqueue(OnConflict::Keep) && frees_id
     }
 
+    /// Whether the rule for repeats decides about its id.
+    pub(super) fn has_no_rule(&self) -> bool {
+        self.action == SimulatedRowAction::Enqueue(OnConflict::Unset)
+    }
+
+    /// The payload of the row with this index. Most rows without a rule have the same one.
+    pub(super) fn payload(&self, index: usize) -> usize {
+        if self.has_no_rule() && !index.is_multiple_of(4) {
+            1_000
+        } else {
+            index
+        }
+    }
+
     /// Its columns `action` and `job`. The metadata `row` is the row's index in the story.
     pub(super) fn columns(&self, index: usize) -> (&'static str, Value) {
         let mut job = self.settings.clone();
@@ -68,10 +82,12 @@ impl SimulatedOutboxRow {
             SimulatedRowAction::Enqueue(on_conflict) => {
                 // The store writes the payload of a batch's last job.
                 if job["after_batch"].is_null() {
-                    job["payload"] = index.into();
+                    job["payload"] = self.payload(index).into();
                 }
                 job["meta"] = json!({"row": index.to_string()});
-                job["on_conflict"] = on_conflict.as_str().into();
+                if on_conflict != OnConflict::Unset {
+                    job["on_conflict"] = on_conflict.as_str().into();
+                }
                 ("enqueue", job)
             }
             SimulatedRowAction::Cancel => ("cancel", job),
@@ -91,6 +107,8 @@ pub(super) enum SimulatedDeadlines {
 pub(super) struct RandomOutboxRowGenerator {
     /// All rows of an id have the same settings.
     settings_by_id: Vec<Value>,
+    /// Whether rows leave out `keep`, unless that is their default anyway.
+    uses_default_rule: bool,
 }
 
 impl RandomOutboxRowGenerator {
@@ -109,7 +127,18 @@ impl RandomOutboxRowGenerator {
             }
             _ => {}
         }
-        Self { settings_by_id }
+        Self {
+            settings_by_id,
+            uses_default_rule: false,
+        }
+    }
+
+    /// For half of all seeds, makes the same rows without `keep`, and with more cancels.
+    pub(super) fn with_rule_of_seed(self, seed: u64) -> Self {
+        Self {
+            uses_default_rule: matches!(seed % 4, 1 | 2),
+            ..self
+        }
     }
 
     pub(super) fn transaction(&self, rng: &mut SeededRng) -> Vec<SimulatedOutboxRow> {
@@ -123,8 +152,13 @@ impl RandomOutboxRowGenerator {
             return event_row(settings);
         }
 
+        let has_no_rule = self.uses_default_rule
+            && settings["id_until"].is_null()
+            && settings["after_batch"].is_null();
         let action = match rng.below(12) {
             0 => SimulatedRowAction::Cancel,
+            1 | 6 if has_no_rule => SimulatedRowAction::Cancel,
+            3..=5 | 7 | 9 if has_no_rule => SimulatedRowAction::Enqueue(OnConflict::Unset),
             1 | 2 => SimulatedRowAction::Reschedule,
             3..=5 => SimulatedRowAction::Enqueue(OnConflict::Keep),
             6..=8 => SimulatedRowAction::Enqueue(OnConflict::Reschedule),

@@ -355,7 +355,7 @@ fn parse_report(text: &str, action: SimulatedRowAction) -> Option<ReportedRowSta
         ("usual", SimulatedRowAction::Enqueue(_)) => {
             Some(ReportedRowStatus::Sent(OutboxRowResult::Created))
         }
-        ("usual", SimulatedRowAction::Cancel) => {
+        ("usual" | "asked", SimulatedRowAction::Cancel) => {
             Some(ReportedRowStatus::Sent(OutboxRowResult::Cancelled))
         }
         ("usual", SimulatedRowAction::Reschedule) => {

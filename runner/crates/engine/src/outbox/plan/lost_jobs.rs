@@ -91,7 +91,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
     ) -> IdCollisionRule {
         if let Some((kind, running)) = self.running_by_queue.get(&job.queue)
             && *kind == job.kind
-            && job.on_conflict == OnConflict::Keep
+            && job.on_conflict.drops_repeats()
             && running.was_due_before(request, self.lost_ms)
             && running.would_have_freed_id(request)
         {
@@ -184,7 +184,10 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         let is_before_loss = request.due_ms(DueTime::NOW) <= self.lost_ms;
         let may_have_been_applied =
             !request.is_new() || (is_before_loss && !self.renewed_queues.contains(&job.queue));
-        let keeps_holder = matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject);
+        let keeps_holder = !matches!(
+            job.on_conflict,
+            OnConflict::Replace | OnConflict::Reschedule
+        );
 
         let lost = match holder {
             Some(holder) if keeps_holder => holder,

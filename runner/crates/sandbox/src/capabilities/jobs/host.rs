@@ -193,7 +193,7 @@ impl ChildJobBuffer {
     /// Adds a job and returns its id. `manifest` is the name of the file with the grant.
     pub(super) fn add(
         &mut self,
-        job: jobs::NewJob,
+        mut job: jobs::NewJob,
         grant: &EnqueueGrant,
         manifest: &str,
     ) -> Result<String, Refusal> {
@@ -201,6 +201,8 @@ impl ChildJobBuffer {
         if !grant.allows(kind.as_str()) {
             return Err(kind_denial(&kind, Some(grant), manifest));
         }
+
+        let on_conflict = take_on_conflict(&mut job).map_err(Refusal::Invalid)?;
 
         // An event gets its id from its run and its name.
         let has_id = job.id.is_some() || ReservedMetadata::new(&job.meta).event_name().is_none();
@@ -236,7 +238,7 @@ impl ChildJobBuffer {
             meta: self.child_meta(job.meta, depth).map_err(Refusal::Invalid)?,
             traceparent: self.parent.traceparent.clone(),
             source: self.parent.source.clone(),
-            on_conflict: OnConflict::Keep,
+            on_conflict,
         };
         let child = event::from_meta(child).map_err(|error| Refusal::Invalid(error.to_string()))?;
         let id = child.id.clone().unwrap_or(id);
@@ -356,6 +358,23 @@ impl ChildJobBuffer {
         meta.push((META_DEPTH.to_owned(), depth.to_string()));
         meta.push((META_PARENT.to_owned(), self.parent.job_ref.clone()));
         Ok(meta)
+    }
+}
+
+/// Removes the job's rule for a taken id from its metadata. Only a repeat of this attempt can have a generated id.
+fn take_on_conflict(job: &mut jobs::NewJob) -> Result<OnConflict, String> {
+    let named = job
+        .meta
+        .extract_if(.., |(key, _)| key == facts::META_ON_CONFLICT)
+        .last();
+
+    match (named, &job.id) {
+        (Some((_, word)), Some(_)) => word
+            .parse()
+            .map_err(|error| format!("on_conflict: {error}")),
+        (Some(_), None) => Err("on_conflict: expected an id beside it, got none".to_owned()),
+        (None, Some(_)) => Ok(OnConflict::Unset),
+        (None, None) => Ok(OnConflict::Keep),
     }
 }
 

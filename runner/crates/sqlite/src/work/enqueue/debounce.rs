@@ -1,7 +1,8 @@
 //! An enqueue that replaces or reschedules the waiting job with its id.
 
 use hourhand_core::job::facts::{
-    META_BATCH, META_DEADLINE, META_EXPIRES, META_FOLLOWS, META_INBOX, set, value,
+    META_BATCH, META_DEADLINE, META_EXPIRES, META_FOLLOWS, META_INBOX, META_REQUEST,
+    META_SUPERSEDES, set, value,
 };
 use hourhand_core::job::{Job, Mark, NewJob, OnConflict};
 use hourhand_store::{EnqueueDisposition, EnqueueReply, Lane, StoreError};
@@ -30,7 +31,9 @@ impl JobEnqueuer<'_> {
 
         match job.on_conflict {
             OnConflict::Unset | OnConflict::Keep | OnConflict::Reject => Ok(None),
-            OnConflict::Replace => self.replace(job, old, due_ms).map(Some),
+            OnConflict::Replace => self
+                .replace(&job.replacing(&old.job), old, due_ms)
+                .map(Some),
             // A debounce does not change the pause before a retry.
             OnConflict::Reschedule if job.put_off_ms().is_some() && old.has_started(self.tx) => {
                 self.reschedule(job, old, old.row.due_ms())
@@ -70,7 +73,7 @@ impl JobEnqueuer<'_> {
             copy_expiry(&mut new, &requested);
         }
 
-        for key in [META_FOLLOWS, META_INBOX] {
+        for key in [META_FOLLOWS, META_SUPERSEDES, META_INBOX] {
             if !has_started && let Some(inherited) = value(&old.job.meta, key) {
                 set(&mut new.meta, key, inherited.to_owned());
             }
@@ -141,6 +144,9 @@ impl JobEnqueuer<'_> {
         let mut new = old.job.clone();
         if let Some(batch) = job.batch() {
             set(&mut new.meta, META_BATCH, batch.to_owned());
+        }
+        if let Some(request) = job.facts().request_hashes() {
+            set(&mut new.meta, META_REQUEST, request.to_owned());
         }
         copy_expiry(&mut new, &to_stored_job(job, &old.job.id, tx.now_ms));
 
