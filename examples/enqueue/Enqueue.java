@@ -16,7 +16,7 @@ public class Enqueue {
     static final int ANSWER_WITHIN_MS = 5_000;
     static final Duration GIVE_UP_AFTER = Duration.ofSeconds(30);
 
-    /** The result is created, or kept if there was a job with this id. */
+    /** The result is created, or kept if the same job exists already. */
     record Enqueued(String id, String result) {}
 
     /**

@@ -28,7 +28,7 @@ var (
 	}
 )
 
-// A job as Hourhand has it. Result is created, or kept if there was one with this id.
+// A job as Hourhand has it. Result is created, or kept if the same job exists already.
 type enqueued struct{ ID, Result, Detail string }
 
 // Enqueues a job that is due after delay. It gets a new id if id is empty.

@@ -77,11 +77,10 @@ local function enqueue_children(item, call, outbox, sequence)
     local left = {}
     for _, job in ipairs(blocked) do
       local disposition, state = 'kept', job.state
-      if not job.is_repeat then
+      if not job.is_skipped then
         flush()
         sequence_write(sequence)
-        disposition, state = enqueue_contested(job.record, job.class.due, job.class.on_conflict, call.lanes_by_name)
-        sequence = sequence_read()
+        disposition, state = enqueue_contested(job, call.lanes_by_name)
       end
       if disposition == 'kept' or disposition == 'conflict' then
         local has_ended = state == 'completed' or state == 'cancelled' or state == 'dead'
@@ -109,17 +108,23 @@ local function enqueue_children(item, call, outbox, sequence)
       event_takes, event_follows = event_takes_id(record, records[field] or redis.call('HGET', KEY.jobs, ids[i]))
     end
 
-    local is_blocked, is_repeat = other and not event_takes, false
+    local is_blocked, is_skipped = other and not event_takes, false
     if is_blocked and class.on_conflict == 'keep' then
       local kind = (taken[field] or stored(ids[i] or rid_in(class, id)) or class.place).kind
-      is_repeat = string.gsub(kind, '%.%-$', '') == string.gsub(class.place.kind, '%.%-$', '')
+      is_skipped = string.gsub(kind, '%.%-$', '') == string.gsub(class.place.kind, '%.%-$', '')
+        -- The call has no lane for a job with a generated id.
+        or not call.lanes_by_name[class.place.name]
     end
 
-    if is_repeat or is_blocked and not class.shard then
-      blocked[#blocked + 1] = { class = class, field = field, record = record, state = other, is_repeat = is_repeat }
+    if is_skipped then
+      blocked[#blocked + 1] = { field = field, state = other, is_skipped = true }
+    elseif is_blocked and not class.shard then
+      -- It keeps its place among the other new jobs.
+      sequence = sequence + 1
+      blocked[#blocked + 1] = { field = field, record = record, due = class.due, on_conflict = class.on_conflict, order = order_of(sequence) }
     elseif class.shard and is_cancelled then
       -- This step can't cancel a job in another shard.
-      blocked[#blocked + 1] = { field = field, state = 'cancelled', is_repeat = true }
+      blocked[#blocked + 1] = { field = field, state = 'cancelled', is_skipped = true }
     elseif class.shard then
       local letter = (ids[i] == item.rid or was_enqueued_by(field)) and 'c' or LETTERS[class.on_conflict]
       local past = class.due < NOW_MS and cmsgpack.pack(past_text(past_fresh(0, 0, class.due_text, '0'))) or ''
@@ -131,7 +136,9 @@ local function enqueue_children(item, call, outbox, sequence)
       local member = new_member(rid, class.due, NOW_MS)
       local holder = rids[field] or ids[i]
       if holder and (event_follows or not event_takes) then
-        record = record_with(record, 'hourhand.follows', follows(last_holder(holder, records[field]), item.rid))
+        local earlier = follows(last_holder(holder, records[field]), item.rid)
+        local is_debounce = earlier and (class.on_conflict == 'replace' or class.on_conflict == 'reschedule')
+        record = record_with(record_with(record, 'hourhand.follows', earlier), 'hourhand.supersedes', is_debounce and '1')
       end
       records[field], rids[field] = record, rid
       if is_cancelled then

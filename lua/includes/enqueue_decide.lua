@@ -109,16 +109,19 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
 
   -- Whether a new job may have the id of this one. It may once the job has ended, at once if the new one replaces or
   -- reschedules. For such a new job, a job that only waits for the look at its receipt counts as ended.
-  local function has_left(old, on_conflict)
+  local function has_left(old, job)
     if old.lasting then
       return false
     elseif old.rid and frees_id(old) then
       return true
     end
 
-    local replaces_or_reschedules = on_conflict == 'replace' or on_conflict == 'reschedule'
+    local replaces_or_reschedules = job.on_conflict == 'replace' or job.on_conflict == 'reschedule'
     if STATES[old.letter] then
       return old.forget <= NOW_MS or replaces_or_reschedules
+    elseif job.is_follow_up and old.is_held then
+      -- No caller can repeat the enqueue once the prefetched job has started.
+      return replaces_or_reschedules and meta_value(meta_in(old.options), 'hourhand.id_until') == 'started'
     end
     return replaces_or_reschedules and old.letter == 'w' and (old.marks.cancelling or old.marks.dying)
   end
@@ -169,7 +172,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
   end
 
   local function create(job, field)
-    local order = next_order()
+    local order = job.order or next_order()
     local target = { rid = order, order = order, new = true, attempt = '0', crashes = 0, marks = {} }
     local id = job.id
     if id == '' then
@@ -193,7 +196,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
   end
 
   -- Creates a job that waits for the earlier jobs of its id, if `old` has had that id.
-  local function succeed(job, old, field)
+  local function create_successor(job, old, field)
     local earlier = old and job.id_rule ~= 'take_unordered' and follows(old)
     job.options = earlier and options_with(job.options, 'hourhand.follows', earlier) or job.options
     if earlier and (job.on_conflict == 'replace' or job.on_conflict == 'reschedule') then
@@ -278,7 +281,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     elseif (job.id_rule == 'take' or job.id_rule == 'take_unordered') and old.rid and not old.lasting then
       return true
     end
-    return has_left(old, job.on_conflict) or (job.gate and is_next(old, job.gate))
+    return has_left(old, job) or (job.gate and is_next(old, job.gate))
   end
 
   -- See `event_takes_id`.
@@ -304,7 +307,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     local marks, answer_to = old.marks or {}, job.id_rule and repeats.answer_to_row or repeats.answer
     local answer = answer_to(job, old.letter, is_recalled or marks.cancelling, summary, marks)
     if answer == 'created' and not old.lasting then
-      return succeed(job, old, field)
+      return create_successor(job, old, field)
     end
     return answer == 'kept' and 'kept' or 'conflict', job.id, old
   end
@@ -324,7 +327,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     if event_takes and not event_follows then
       return create(job, field)
     elseif not old or event_takes or takes_id(job, old) then
-      return succeed(job, old, field)
+      return create_successor(job, old, field)
     elseif job.on_conflict == '' then
       return decide_repeat(job, old, field)
     end

@@ -1,5 +1,5 @@
 -- Follow-up jobs whose id another job has. They go by the rules of any enqueue, but no caller gets their answer, so a conflict
--- gets a stand-in: see `conflict_job` in runner/crates/store/src/work/repeats.rs.
+-- gets a stand-in: see runner/crates/store/src/work/stand_ins.rs.
 --- @include clock
 --- @include metadata
 --- @include record
@@ -9,20 +9,22 @@
 --- @include enqueue_decide
 --- @include enqueue_write
 
--- Enqueues the job of this record, and returns its disposition and the state of the job that has its id. Nothing may be staged, and
--- the sequence must be written. `on_conflict` is 'conflict' if that is already certain.
-local function enqueue_contested(record, due, on_conflict, lanes_by_name)
+-- Enqueues the job of `contested.record`, and returns its disposition and the state of the job that has its id. Nothing may be staged,
+-- and the sequence must be written. `contested` also has its `due` and `on_conflict`, `order` if one is reserved for it, and
+-- `is_conflict` if that is already certain.
+local function enqueue_contested(contested, lanes_by_name)
   local PARTS = { h = 1, n = 2, l = 3 }
 
-  local key_lines, wanted = new_key_lines(), record_parse('', record)
-  local kind, payload = kind_and_payload(record)
+  local key_lines, wanted = new_key_lines(), record_parse('', contested.record)
+  local kind, payload = kind_and_payload(contested.record)
   local lane, meta = lanes_by_name[wanted.queue .. ':' .. wanted.kind], meta_in(wanted.options)
   lane.serves = kind
 
   local function enqueue(id, options, due_ms, rule)
     local job = {
       lane = lane, id = id, part = PARTS[wanted.priority], max = wanted.max, options = options, payload = payload, on_conflict = rule,
-      accepted = wanted.enqueued, due = due_ms, own = true, batch = meta_value(meta, 'hourhand.batch'),
+      accepted = wanted.enqueued, due = due_ms, own = true, is_follow_up = true, order = contested.order,
+      batch = meta_value(meta, 'hourhand.batch'),
       gate = kind ~= wanted.kind and key_lines.gate_in(lane.queue, lane.name, meta) or nil,
       latest = tonumber(meta_value(meta, 'hourhand.at_latest') or ''),
     }
@@ -36,12 +38,13 @@ local function enqueue_contested(record, due, on_conflict, lanes_by_name)
   end
 
   local disposition, state = 'conflict', nil
-  if on_conflict ~= 'conflict' then
-    disposition, state = enqueue(wanted.id, wanted.options, due, on_conflict)
+  if not contested.is_conflict then
+    disposition, state = enqueue(wanted.id, wanted.options, contested.due, contested.on_conflict)
   end
   if disposition == 'conflict' then
     local id = 'conflict-' .. repeats.digest_of(kind, wanted.id .. ' ' .. payload)
-    enqueue(id, (options_with(wanted.options, 'hourhand.conflict', wanted.id)), wanted.enqueued, 'keep')
+    local asked = digits(contested.due) .. ' ' .. contested.on_conflict .. ' ' .. wanted.id
+    enqueue(id, options_with(wanted.options, 'hourhand.conflict', asked), wanted.enqueued, 'replace')
   end
   return disposition, state
 end

@@ -49,6 +49,6 @@ end
 function repeats.answer_to_row(job, letter, is_being_cancelled, summary, marks)
   local without_age = { lane = job.lane, payload = job.payload, accepted = NOW_MS }
   local answer = repeats.answer(without_age, letter, is_being_cancelled, summary)
-  local is_too_early = job.accepted < math.floor((marks.cancel_asked_us or 0) / 1000)
+  local is_too_early = job.accepted < math.floor((marks.cancelled_directly_us or 0) / 1000)
   return answer == 'created' and is_too_early and 'conflict' or answer
 end

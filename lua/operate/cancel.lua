@@ -25,7 +25,7 @@ end
 
 local cancel = new_canceller(message, policy)
 local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
-  job.past.marks.cancel_asked_us = NOW_US
+  job.past.marks.cancelled_directly_us = NOW_US
   return cancel(job, lane)
 end, read_rid)
 finish_counts()

@@ -1,9 +1,9 @@
 #!lua
--- edit: gives a job without a lease another payload or metadata. The job keeps its state, its place, its key and its batch.
+-- edit: gives a job without a lease another payload, metadata or priority. The job keeps its state, its due time, its key and its batch.
 --
 -- KEYS  the globals, then seven for each lane (see includes/lanes.lua)
 -- ARGV  bytes_max, lanes, the message of the events, 'requeue' or '', '=' and the payload or '' to keep it, pairs for its
---       metadata as JSON, then lane and record id of one job
+--       metadata as JSON, high, normal, low or '', then lane and record id of one job
 -- Returns { done, asked, notfound or running }
 -- Errors HOURHAND_INVALID: a payload for the last job of a batch, or no room for a pair. Redis itself refuses with OOM when
 --        it is at its memory limit.
@@ -31,6 +31,7 @@ local message = arguments.text()
 local requeues = arguments.text() ~= ''
 local payload = arguments.text()
 local new_pairs = cjson.decode(arguments.text())
+local priority = string.sub(arguments.text(), 1, 1)
 
 -- The options of a record with the pair in their metadata.
 local function with_pair(options, name, value)
@@ -48,14 +49,24 @@ local function with_pair(options, name, value)
   return new
 end
 
+-- The options of a record with the priority of this letter.
+local function with_priority(options, letter)
+  local rest = string.match(options, '^p%a\30?(.*)$') or options
+  if letter == 'n' then
+    return rest
+  end
+  return 'p' .. letter .. (rest == '' and '' or '\30' .. rest)
+end
+
 -- Stages the past of an edited job. Its member in its index depends on that.
 local function keep_place(job, lane)
   local past = job.past
   if job.letter == 'w' then
     local member = member_long(past.order, job.rid, past.attempt, past.crashes)
-    if member ~= job.member then
+    local part = part_of(job.priority, past.crashes)
+    if member ~= job.member or part ~= job.part then
       zrem(lane[job.part], job.member)
-      wait_in(lane[job.part], lane.name, past.due, member)
+      wait_in(lane[part], lane.name, past.due, member)
     end
   else
     count_again(job, lane)
@@ -77,6 +88,9 @@ local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
   local options = job.options
   for _, pair in ipairs(new_pairs) do
     options = with_pair(options, pair[1], pair[2])
+  end
+  if priority ~= '' then
+    options, job.priority = with_priority(options, priority), priority
   end
   local new = record_changed(old, { options = options, payload = payload ~= '' and string.sub(payload, 2) })
   if new ~= old then

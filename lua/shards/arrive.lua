@@ -95,7 +95,7 @@ local function contest(letter, more, record, is_taken)
   hset(KEY.meta, 'record_max', digits(record_max))
   flush()
   sequence_write(sequence)
-  local disposition = enqueue_contested(record, due, is_taken and 'conflict' or rule, lanes)
+  local disposition = enqueue_contested({ record = record, due = due, on_conflict = rule, is_conflict = is_taken }, lanes)
   sequence, record_max, taken = sequence_read(), tonumber(redis.call('HGET', KEY.meta, 'record_max')), {}
   return disposition == 'kept' or disposition == 'conflict'
 end
@@ -122,7 +122,9 @@ local function arrive(letter, more, record, is_taken)
   else
     local holder = staged.rid or redis.call('HGET', KEY.ids, field)
     local earlier = (event_follows or not event_takes) and follows(last_holder(holder, staged.record))
-    create(job, record_with(record, 'hourhand.follows', earlier), more, field)
+    local is_debounce = earlier and (letter == 'r' or letter == 's')
+    record = record_with(record_with(record, 'hourhand.follows', earlier), 'hourhand.supersedes', is_debounce and '1')
+    create(job, record, more, field)
     hincr(KEY.totals, job.queue .. ':enqueued', 1)
   end
 end

@@ -177,8 +177,8 @@ impl Enqueue {
         self
     }
 
-    /// Sets the job's id. The job is not enqueued if another job of the same queue has the id, or
-    /// has ended with it within the last 12 hours.
+    /// Sets the job's id. If another job of the same queue has it, or has ended with it within the last 12 hours,
+    /// [`on_conflict`](Self::on_conflict) decides.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.job.id = Some(id.into());
         self
@@ -270,7 +270,7 @@ impl Enqueue {
     }
 
     /// Gives an [`event`](Self::event) an id of at most 100 bytes. The workflow reads each event with an id once, in order, and drops
-    /// a repeat of the same name and id. Without an id, the workflow keeps only the first event of a name.
+    /// a repeat of the same name and id. Without an id, an event with the same name and payload is a repeat.
     pub fn event_id(self, id: impl Into<String>) -> Self {
         self.meta("hourhand.event_id", id)
     }

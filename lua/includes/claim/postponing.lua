@@ -5,19 +5,33 @@
 --- @include past
 --- @include holders
 
--- Whether `job` must wait for an earlier job of its id. A debounce need not for one that only waits for a retry: the runner cancels
--- that one instead. `Job::supersedes` in runner/crates/core/src/job/facts/job_methods.rs has the same rule.
-local function must_wait(job)
-  local is_debounce = meta_value(meta_in(job.options), 'hourhand.supersedes')
-  for _, rid in ipairs(earlier_jobs(job)) do
-    local earlier = stored(rid)
-    local meta = meta_in(earlier.options)
-    local waits_for_retry = earlier.letter == 'w' and string.find(earlier.past or '', '^w [1-9]') and earlier.marks.started
-    local is_superseded = is_debounce and waits_for_retry and meta_value(meta, 'hourhand.id_until') == 'started'
-      and not meta_value(meta, 'hourhand.stepped_us') and string.gsub(earlier.kind, '%.%-$', '') == string.gsub(job.kind, '%.%-$', '')
-    if not is_superseded then
+-- Whether `job` takes the place of an earlier job of its id that only waits for a retry, and that this claim can't take.
+-- `Job::supersedes` in runner/crates/core/src/job/facts/job_methods.rs has the same rule.
+local function supersedes(job, earlier, look_ahead_ms)
+  local meta = meta_in(earlier.options)
+  local has_used_attempt = earlier.letter == 'w' and string.find(earlier.past or '', '^w [1-9]') and earlier.marks.started
+  local is_same_kind = string.gsub(earlier.kind, '%.%-$', '') == string.gsub(job.kind, '%.%-$', '')
+
+  return has_used_attempt and earlier.due > NOW_MS + look_ahead_ms and is_same_kind
+    and meta_value(meta_in(job.options), 'hourhand.supersedes')
+    and meta_value(meta, 'hourhand.id_until') == 'started' and not meta_value(meta, 'hourhand.stepped_us')
+end
+
+-- Whether `job` must wait for an earlier job of its id. If not, stages a mark for those that it supersedes, so that a runner
+-- cancels them instead of retrying them.
+local function must_wait(job, look_ahead_ms)
+  local superseded = {}
+  for i, rid in ipairs(earlier_jobs(job)) do
+    superseded[i] = stored(rid)
+    if not supersedes(job, superseded[i], look_ahead_ms) then
       return true
     end
+  end
+
+  for _, earlier in ipairs(superseded) do
+    local past = past_parse(earlier.past)
+    past.marks.superseded = true
+    hset(KEY.past, earlier.rid, past_text(past))
   end
   return false
 end
@@ -29,7 +43,7 @@ local function postpone(index, rid, record, look_ahead_ms)
 
   local job = stored(rid, record)
   if not job or meta_value(meta_in(job.options), 'hourhand.ordering_key')
-    or job.marks.started or has_expired(job) or not must_wait(job) then
+    or job.marks.started or has_expired(job) or not must_wait(job, look_ahead_ms) then
     return false
   end
 

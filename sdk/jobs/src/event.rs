@@ -29,7 +29,7 @@ impl NewEvent {
     }
 
     /// Gives the event an id of at most 100 bytes. A workflow reads each name and id once.
-    /// Without an id, it keeps only the first event of a name.
+    /// Without an id, an event with the same name and payload is a repeat.
     pub fn event_id(self, id: impl Into<String>) -> Self {
         Self(self.0.meta("hourhand.event_id", id))
     }

@@ -123,7 +123,7 @@ impl NewJob {
         }
     }
 
-    /// Sets the id, which a queue accepts only once while it is taken. By default, each enqueue makes a random id.
+    /// Sets the id, which is unique within the queue: see [`OnConflict`]. By default, each enqueue makes a random id.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.fields.id = Some(id.into());
         self

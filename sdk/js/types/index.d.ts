@@ -181,7 +181,7 @@ export interface EventOptions {
   queue?: string | undefined;
   /**
    * At most 100 bytes. A workflow reads each event with an id once, in order, and the same name and id again is a
-   * `"repeat"`. Without ids, it keeps only the first event of each name.
+   * `"repeat"`. Without ids, an event with the same name and payload is a repeat.
    */
   eventId?: string | number | bigint | undefined;
 }

@@ -182,6 +182,8 @@ class Job:
         jobs = _host.jobs
         if delay is not None and at is not None:
             raise ValueError("expected delay or at, got both")
+        if on_conflict is not None and id is None:
+            raise ValueError("on_conflict: expected an id beside it, got none")
         if id_until not in (None, "started", "ended"):
             id_until = str(duration_ms('id_until, unless "started" or "ended"', id_until))
         if deadline is not None:
@@ -219,7 +221,7 @@ class Job:
     ) -> None:
         """Sends an event to the run with this kind and id. It is committed like a job of `enqueue`.
 
-        Events with an `event_id` are read once each, in order. Without one, a run keeps only the first of a name.
+        Events with an `event_id` are read once each, in order. Without one, an equal event is a repeat.
         """
         meta = {"hourhand.to": text("id", id), "hourhand.event": event}
         if event_id is not None:

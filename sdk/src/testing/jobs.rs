@@ -144,6 +144,9 @@ impl FollowUpJobs {
         let runner_bytes = META_DEPTH.len() + "1".len() + META_PARENT.len() + self.parent.len();
 
         // The runner reads this entry, and removes it.
+        if job.id.is_none() && job.meta_value("hourhand.on_conflict").is_some() {
+            return Err("on_conflict: expected an id beside it, got none".to_owned());
+        }
         job.meta.retain(|(key, _)| key != "hourhand.on_conflict");
 
         check_meta_size(&job.meta, runner_bytes)?;

@@ -296,10 +296,9 @@ fn waiting_prints_the_outcome_and_the_result(on: StoreKind) {
             .contains("a job of kind echo completed")
     );
     let large = here.run(&["enqueue", "command", "do print 5000", "--wait"]);
-    check(
-        &large,
-        0,
-        "its result of 5000 bytes was not kept: `results = true`",
+    assert!(
+        large.status.success() && large.stdout.len() >= 5_000,
+        "{large:?}"
     );
     let late = here.run(&[
         "enqueue",

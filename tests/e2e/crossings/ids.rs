@@ -1,6 +1,6 @@
 //! One id over several enqueues: its kind, its expiry, its order, its key and its batch.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::{StoreKind, on_both_stores};
@@ -8,6 +8,9 @@ use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     a_job_waits_for_the_retry_of_the_earlier_job_of_its_id
+    a_debounced_job_supersedes_the_retry_of_the_earlier_one
+    a_follow_up_job_with_a_conflict_is_a_dead_letter_until_its_id_is_free
+    a_lowered_limit_of_attempts_applies_to_a_waiting_retry
     only_a_live_job_of_the_same_kind_is_a_duplicate
     a_due_job_keeps_its_time
     a_replaced_job_keeps_its_key_and_its_batch
@@ -55,11 +58,12 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
     let here = site(&store.url());
     let _runner = here.runner(&[]);
     let follow = |id: &str| {
-        let event = format!("c --id {id} --id-until started --on-conflict replace");
+        let event = format!("c --id {id} --id-until started");
+        let replacement = format!("{event} --on-conflict replace");
         enqueue(&here, &format!("{event} {FAILS}"));
         awaits_retry(&here, id);
         assert_eq!(
-            [enqueue(&here, &event), enqueue(&here, &event)],
+            [enqueue(&here, &event), enqueue(&here, &replacement)],
             ["created", "replaced"]
         );
         let due = here.job(id)["due_at"].clone();
@@ -94,6 +98,63 @@ fn a_job_waits_for_the_retry_of_the_earlier_job_of_its_id(on: StoreKind) {
     follow("order");
     enqueue(&here, "c --id order --on-conflict replace --ordering-key k");
     here.job_in("order", "completed");
+}
+
+fn a_debounced_job_supersedes_the_retry_of_the_earlier_one(on: StoreKind) {
+    let store = on.start();
+    let here = site(&store.url());
+    let _runner = here.runner(&[]);
+    let event = "c --id price --id-until started --on-conflict replace";
+    enqueue(&here, &format!("{event} {FAILS}"));
+    awaits_retry(&here, "price");
+
+    enqueue(&here, event);
+    here.job_in("price", "completed");
+
+    let waiting = here.all_jobs(&["--state", "scheduled"]);
+    let earlier = waiting[0]["id"].as_str().expect("a name");
+    here.ok(&["job", "reschedule", earlier, "--delay", "0s"]);
+    let ended = here.job_in(earlier, "cancelled");
+    assert!(ended.to_string().contains("superseded"), "{ended}");
+}
+
+fn a_follow_up_job_with_a_conflict_is_a_dead_letter_until_its_id_is_free(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &["reach", "echo"]);
+    here.manifest("reach", "[allow]\nenqueue = ['echo']");
+    let _runner = here.runner(&[]);
+    enqueue(&here, "echo old --id order --delay 1h");
+
+    let step = json!({"do": "enqueue", "kind": "echo", "id": "order", "payload": "new", "delay_ms": 7_200_000});
+    let steps = json!({"strict": true, "steps": [step]}).to_string();
+    here.ok(&["enqueue", "reach", &steps, "--wait"]);
+    let letter = eventually("a dead letter", || {
+        here.all_jobs(&["--state", "dead"]).pop()
+    });
+    let stand_in = letter["id"].as_str().expect("an id");
+
+    here.ok(&["job", "retry", stand_in]);
+    here.job_in(stand_in, "dead");
+    assert_eq!(here.job("order")["payload"], "old");
+
+    here.ok(&["job", "delete", "order"]);
+    here.ok(&["job", "retry", stand_in]);
+    here.job_in(stand_in, "cancelled");
+    assert_eq!(here.job_in("order", "scheduled")["payload"], "new");
+}
+
+fn a_lowered_limit_of_attempts_applies_to_a_waiting_retry(on: StoreKind) {
+    let store = on.start();
+    let here = site(&store.url());
+    let mut runner = here.runner(&[]);
+    enqueue(&here, &format!("c --id once {FAILS}"));
+    awaits_retry(&here, "once");
+    runner.stop();
+
+    here.manifest("c", "attempts = 1\n");
+    here.ok(&["job", "reschedule", "once", "--delay", "0s"]);
+    let _runner = here.runner(&[]);
+    assert_eq!(here.job_in("once", "dead")["attempt"], 1);
 }
 
 fn only_a_live_job_of_the_same_kind_is_a_duplicate(on: StoreKind) {

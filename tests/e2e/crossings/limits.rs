@@ -21,7 +21,7 @@ on_one_store! {
         a_job_without_a_key_gets_one_under_a_corrected_manifest
         jobs_with_and_without_keys_start_by_their_due_times
         a_raised_rate_applies_at_once
-        the_log_says_that_an_ordering_key_passes_the_limits_of_each_key;
+        a_job_whose_ordering_key_would_pass_the_limits_of_its_key_is_refused;
 }
 
 fn with_manifest(store: &str, manifest: &str) -> Hourhand {
@@ -210,7 +210,7 @@ fn a_raised_rate_of_keys_applies_at_once_also_in_a_paused_queue(on: StoreKind) {
     assert_eq!(ids_in(&here, "completed", 6).len(), 6);
 }
 
-fn the_log_says_that_an_ordering_key_passes_the_limits_of_each_key(on: StoreKind) {
+fn a_job_whose_ordering_key_would_pass_the_limits_of_its_key_is_refused(on: StoreKind) {
     let store = on.start();
     let here = with_manifest(
         &store.url(),
@@ -220,19 +220,13 @@ fn the_log_says_that_an_ordering_key_passes_the_limits_of_each_key(on: StoreKind
         &here,
         (0..3).map(|n| json!({"ordering_key": n.to_string(), "payload": {"customer": 1}})),
     );
-    let runner = here.runner(&[]);
+    let _runner = here.runner(&[]);
+
+    // The job with the ordering key 1 keeps within the limit anyway.
+    ids_in(&here, "completed", 1);
+    ids_in(&here, "dead", 2);
+    here.ok(&["dead", "retry", "--all"]);
     ids_in(&here, "completed", 3);
-    let warnings = || {
-        runner
-            .log()
-            .matches("do not apply to jobs with an ordering key")
-            .count()
-    };
-    assert_eq!(
-        eventually("the warning", || Some(warnings())
-            .filter(|count| *count > 0)),
-        1
-    );
 }
 
 #[test]

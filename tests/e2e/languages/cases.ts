@@ -128,7 +128,7 @@ export const secret = handler("secret", (name: string, job) =>
 
 type Texts = "id" | "queue" | "tenant" | "id_until" | "ordering_key" | "limit_key" | "batch" | "after_batch";
 type Numbers = "delay_ms" | "at_ms" | "max_attempts" | "timeout_ms" | "id_until_ms" | "deadline_ms" | "deadline_at_ms";
-type NewJob = { kind: string; payload?: unknown; bytes?: number[]; priority?: Priority } & Partial<
+type NewJob = { kind: string; payload?: unknown; bytes?: number[]; priority?: Priority; on_conflict?: "replace" } & Partial<
   Record<Texts, string> & Record<Numbers, number>
 >;
 
@@ -146,6 +146,7 @@ export const enqueue = handler("enqueue", (children: NewJob[], job) =>
         timeout: child.timeout_ms,
         meta: { tenant: child.tenant },
         idUntil: child.id_until ?? child.id_until_ms,
+        onConflict: child.on_conflict,
         orderingKey: child.ordering_key,
         limitKey: child.limit_key,
         batch: child.batch,

@@ -11,6 +11,7 @@ use hourhand_harness::waiting::eventually;
 on_both_stores! {
     a_row_that_commits_late_makes_one_job
     deadlines_hold_among_the_rows_of_a_batch
+    a_row_reopens_a_cancelled_id_and_a_conflict_stops_no_later_row
 }
 
 fn results(shop: &Shop) -> String {
@@ -73,6 +74,30 @@ fn a_row_that_commits_late_makes_one_job(store: StoreKind) {
         has_run(2);
         assert_eq!(shop.here.job("waits")["payload"], "20");
     }
+}
+
+fn a_row_reopens_a_cancelled_id_and_a_conflict_stops_no_later_row(store: StoreKind) {
+    let shop = Shop::with_outbox(store, Sqlite.start());
+    let _runner = shop.runner();
+    let paying = |id, amount| enqueue(with(order(id), "payload", amount));
+    // In separate batches, and then in one.
+    for row in [paying("a", 1), cancel("a"), paying("a", 2)] {
+        shop.insert(&[row]);
+        shop.drained();
+    }
+    shop.insert(&[paying("a", 2), paying("a", 3), cancel("a"), paying("a", 4)]);
+    shop.drained();
+
+    let expected = "created cancelled created kept refused cancelled created";
+    assert_eq!(results(&shop), expected);
+    assert_eq!(shop.here.job_in("a", "scheduled")["payload"], "4");
+
+    // Sent again, the rows revive nothing.
+    shop.here.ok(&["job", "cancel", "a"]);
+    shop.db
+        .sql("update hourhand_outbox set state = 0 where state = 1");
+    shop.drained();
+    assert_eq!(shop.here.job("a")["state"], "cancelled");
 }
 
 fn deadlines_hold_among_the_rows_of_a_batch(store: StoreKind) {

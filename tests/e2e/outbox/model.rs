@@ -130,6 +130,8 @@ impl Fleet {
             "delay",
             delay,
         );
+        // Each row has a payload of its own, and the order of a refused row isn't known after a fault.
+        let job = with(job, "on_conflict", "keep");
         match verb {
             Verb::Enqueue => enqueue(job),
             Verb::Replace => enqueue(with(job, "on_conflict", "replace")),

@@ -110,6 +110,7 @@ impl Sagas {
                 .unwrap();
             let meta = vec![("hourhand.deadline".to_owned(), "@1".to_owned())];
             let edit = JobAmendment {
+                priority: None,
                 payload: None,
                 meta,
                 requeue: true,

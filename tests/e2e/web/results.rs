@@ -69,12 +69,7 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
     assert_eq!((statuses, shop.get(&path).status), ([200, 403, 404], 403));
     let large = json!({"kind": "unkept", "payload": "x".repeat(5_000)}).to_string();
     let large = job(&shop.post("/v1/jobs?wait=20s", &large), 200, "completed");
-    assert!(
-        large["result_not_kept"]
-            .to_string()
-            .contains("of 5002 bytes was not kept"),
-        "{large}"
-    );
+    assert_eq!(large["result"].as_str().map(str::len), Some(5_002));
     assert_eq!(done["result_not_kept"], Value::Null);
     let dead = shop.post(
         "/v1/jobs?wait=20s",

@@ -111,7 +111,9 @@ fn each_way_takes_a_deadline_and_explains_a_conflict(on: StoreKind) {
     let parent = here.job_in("parent", "completed");
     assert_eq!(hours(&here.job("child")), 1.0);
     assert!(
-        parent["history"].to_string().contains(OTHER_ID),
+        parent["history"]
+            .to_string()
+            .contains("another job has the id: a/x"),
         "{parent:#}"
     );
 }

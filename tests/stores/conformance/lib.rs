@@ -318,6 +318,7 @@ macro_rules! conformance {
                 a_job_comes_after_all_of_its_batch
                 batches_of_one_name_follow_each_other;
             operate::edit:
+                an_edit_changes_the_priority
                 an_edit_changes_the_payload_and_nothing_else
                 an_edited_job_keeps_its_place_in_its_ordering_key
                 an_edited_job_keeps_its_batch_and_the_key_from_its_payload
@@ -380,6 +381,8 @@ macro_rules! conformance {
                 a_repeated_request_does_not_undo_a_cancel
                 any_job_of_its_kind_repeats_a_hand_over
                 follow_up_jobs_go_by_the_same_rules_and_a_conflict_gets_a_stand_in
+                a_follow_up_job_with_a_used_id_keeps_its_place
+                a_follow_up_debounce_takes_the_id_of_a_prefetched_job
                 replace_keeps_the_ordering_key
                 a_job_does_not_wait_for_the_retry_of_one_that_it_supersedes
                 two_retries_run_a_job_once;

@@ -49,14 +49,14 @@ fn why_no_repeat(state: JobState, holder: Option<&JobView>, job: &NewJob) -> &'s
             "that job may have started before its cancel: set on_conflict to replace for a new job"
         }
         JobState::Cancelled => {
-            "this enqueue may have begun before the cancel: repeat it if you still want the job"
+            "this enqueue may have begun before the cancel: send a new one if you still want the job"
         }
         _ if holder.is_none() => {
             "that job had another kind or payload: choose another id, or set on_conflict to replace"
         }
         _ if is_equal => "that job is being cancelled: enqueue again once it has ended",
         _ => {
-            "the bytes of the payloads differ: set on_conflict to keep or replace that job, or choose another id"
+            "the bytes of the payloads differ: set on_conflict to keep or replace, or choose another id"
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{JobState, NewJob, OnConflict};
+use hourhand_core::job::{JobState, NewJob};
 use hourhand_store::{
     EnqueueDisposition, EnqueueReply, JobChangeOutcome, JobRef, QueueSelection, Store, StoreError,
 };
@@ -85,10 +85,7 @@ async fn prefetch_horizon_ms(store: &dyn Store, started_at: Monotonic) -> u64 {
 }
 
 fn may_be_prefetched(job: &NewJob, reply: &EnqueueReply) -> bool {
-    let changes_holder = matches!(
-        job.on_conflict,
-        OnConflict::Replace | OnConflict::Reschedule
-    );
+    let changes_holder = job.on_conflict.changes_holder();
 
     changes_holder
         && reply.disposition == EnqueueDisposition::Conflict

@@ -37,9 +37,8 @@ pub fn is_reserved(bucket: &Name) -> bool {
 /// The jobs and state that a handler has written. They are buffered until the attempt completes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct HandlerEffects {
-    /// Jobs to enqueue, each with an id, in
-    /// this order; at most [`CHILDREN_MAX`]. A child whose id is taken is skipped, and the history
-    /// records that. A chain may reuse the id of the job that completes, or of the one that
+    /// Jobs to enqueue, each with an id, in this order; at most [`CHILDREN_MAX`]. If its id is taken, a child's
+    /// `on_conflict` decides, and a conflict gets a stand-in. A chain may reuse the id of the job that completes, or of the one that
     /// [enqueued](META_PARENT) it.
     pub children: Vec<NewJob>,
     /// The reads and changes of its state bucket.

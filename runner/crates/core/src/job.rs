@@ -158,6 +158,11 @@ impl OnConflict {
     /// The rules that a job can name.
     pub const NAMED: [Self; 4] = [Self::Keep, Self::Replace, Self::Reschedule, Self::Reject];
 
+    /// Whether it changes a waiting job with the id, and takes the id of a finished one.
+    pub fn changes_holder(self) -> bool {
+        matches!(self, Self::Replace | Self::Reschedule)
+    }
+
     /// Whether the store answers `kept` when it gets the same job twice.
     pub fn drops_repeats(self) -> bool {
         matches!(self, Self::Unset | Self::Keep)
@@ -256,10 +261,7 @@ impl NewJob {
             DueTime::At(ms) => ms.max(1),
         };
 
-        let debounces = matches!(
-            self.on_conflict,
-            OnConflict::Replace | OnConflict::Reschedule
-        );
+        let debounces = self.on_conflict.changes_holder();
         if debounces && let Some(max_delay_ms) = self.put_off_ms() {
             let latest_due_ms = accepted_ms.saturating_add(max_delay_ms);
             return (accepted_ms, due_ms.min(latest_due_ms));

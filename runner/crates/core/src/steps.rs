@@ -12,6 +12,7 @@ use std::ops::{Not, Range};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use sha2::{Digest, Sha256};
 
 use self::event::WorkflowEventRef;
 use crate::names::{JobId, Name, quote_truncated};
@@ -83,6 +84,9 @@ pub struct Step {
     /// child. `None` is `null`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<RawJson>,
+    /// What a completed run keeps of an event's value, to recognize a repeat.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_digest: Option<String>,
     /// The failure that a step has caught, or [`TIMED_OUT`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -206,6 +210,14 @@ impl Step {
         self.refused = reason == FailureReason::Permanent && is_only_attempt;
     }
 
+    /// See [`RawJson::digest`].
+    fn digest_of_value(&self) -> String {
+        match &self.value {
+            Some(value) => value.digest(),
+            None => RawJson::of(&()).digest(),
+        }
+    }
+
     /// The names of the events that end a wait.
     pub fn event_names(&self) -> impl Iterator<Item = &str> {
         let names = std::iter::once(&self.name).chain(&self.other_names);
@@ -289,10 +301,14 @@ impl RawJson {
         self.0.get()
     }
 
-    /// Whether both are equal apart from spaces and the order of keys.
-    pub fn is_equivalent(&self, other: &Self) -> bool {
-        let parse = |json: &Self| serde_json::from_str::<serde_json::Value>(json.as_str()).ok();
-        parse(self) == parse(other)
+    /// `#` and a hash that ignores spaces and the order of keys.
+    pub fn digest(&self) -> String {
+        const DIGEST_BYTES: usize = 8;
+
+        let mut value: serde_json::Value = serde_json::from_str(self.as_str()).unwrap_or_default();
+        value.sort_all_objects();
+        let hash = Sha256::digest(value.to_string());
+        format!("#{}", crate::hex::encode(&hash[..DIGEST_BYTES]))
     }
 }
 

@@ -38,6 +38,7 @@ mod run;
 mod schedules;
 mod settle;
 mod shared;
+mod stand_ins;
 mod steps;
 mod stopped_jobs;
 #[cfg(test)]

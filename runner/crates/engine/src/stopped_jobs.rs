@@ -6,15 +6,14 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use hourhand_core::clock::{boot_time, monotonic};
 use hourhand_core::job::Mark;
-use hourhand_core::job::facts::{self, META_CONFLICT};
 use hourhand_core::outcome::{FailureReason, Outcome, SandboxOutcome};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{AttemptGrantsAndServices, SandboxAttemptReport};
-use hourhand_store::checks::RECORDS;
 use hourhand_store::work::recovery::lost_letter_message;
 use hourhand_store::{AttemptDetails, Settlement};
 use hourhand_util::units::rfc3339;
 
+use crate::claim::job_keys::bypasses_key_limits;
 use crate::databases::attempt::{DatabaseBackedAttempt, receipt_database};
 use crate::run::attempt::build_attempt_details;
 use crate::run::deadline::passed_deadline_ms;
@@ -23,7 +22,7 @@ use crate::run::executor::JobExecutor;
 use crate::run::retry_policy::{AttemptRetrySettings, decide_outcome, default_retry_settings};
 use crate::run::run_job::choose_version;
 use crate::run::start_check::{StartCheck, StartVerdict};
-use crate::run::stored_job::{read_job_views, read_views_named};
+use crate::run::stored_job::read_job_views;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::guest_job::{build_guest_job, effective_limits};
 use crate::shared::random_unit;
@@ -39,21 +38,8 @@ impl StartCheck for StoppedJobCheck {
         executor: &'a Arc<JobExecutor>,
         job: &'a Arc<ActiveJob>,
     ) -> Option<BoxFuture<'a, StartVerdict>> {
-        let cause = find_stop_cause(job);
-        let may_be_superseded = job.attempt > 1 && job.job.can_be_superseded();
-        if cause.is_none() && !may_be_superseded {
-            return None;
-        }
-
+        let cause = find_stop_cause(executor, job)?;
         Some(Box::pin(async move {
-            let cause = match cause {
-                Some(cause) => cause,
-                None => match is_superseded(executor, job).await {
-                    Some(true) => JobStopCause::Superseded,
-                    Some(false) => return StartVerdict::Start,
-                    None => return StartVerdict::Settle(executor.retention.release(job)),
-                },
-            };
             StartVerdict::Settle(end_job(executor, job, cause).await)
         }))
     }
@@ -67,10 +53,10 @@ enum JobStopCause {
     Cancelled,
     /// Its last attempt has failed, or was lost.
     Dying,
-    /// It stands in for a follow-up job whose id was taken.
-    Conflict,
     /// It would be retried, but a newer job does its work.
     Superseded,
+    /// Its ordering key would let it exceed the limits of its limit key.
+    TwoKeys,
 }
 
 impl JobStopCause {
@@ -79,7 +65,6 @@ impl JobStopCause {
         let settlement = match self {
             Self::Expired(start_by_ms) => expired_settlement(executor, job, start_by_ms),
             Self::Cancelled => executor.settlement_without_run(job, Outcome::Cancelled),
-            Self::Conflict => executor.settlement_without_run(job, conflict_outcome(job)),
             Self::Superseded => {
                 let outcome = Outcome::NotStarted {
                     reason: FailureReason::Cancelled,
@@ -87,8 +72,21 @@ impl JobStopCause {
                 };
                 executor.settlement_without_run(job, outcome)
             }
+            Self::TwoKeys => {
+                let outcome = Outcome::Dead {
+                    reason: FailureReason::Permanent,
+                    message: "it has an ordering key, so the limits in [fleet.key] can't apply to it: drop one of the two, or \
+                              limit the whole kind. A retry runs it without those limits"
+                        .to_owned(),
+                };
+                executor.settlement_without_run(job, outcome)
+            }
             Self::Dying => match read_last_failure(executor, job).await {
-                Some(outcome) => executor.settlement_without_run(job, outcome),
+                Some(outcome) => {
+                    // With this mark, the store doesn't count the claim as an attempt.
+                    job.set_mark(Mark::Dying, true);
+                    executor.settlement_without_run(job, outcome)
+                }
                 None => return executor.retention.release(job),
             },
         };
@@ -99,16 +97,19 @@ impl JobStopCause {
     }
 }
 
-fn find_stop_cause(job: &ActiveJob) -> Option<JobStopCause> {
+fn find_stop_cause(executor: &JobExecutor, job: &ActiveJob) -> Option<JobStopCause> {
     if job.marks.has(Mark::Cancelling) {
         return Some(JobStopCause::Cancelled);
+    }
+    if job.marks.has(Mark::Superseded) {
+        return Some(JobStopCause::Superseded);
     }
     // The limit may have been lowered since its last attempt.
     if job.marks.has(Mark::Dying) || job.attempt > job.max_attempts {
         return Some(JobStopCause::Dying);
     }
-    if facts::value(&job.job.meta, META_CONFLICT).is_some() && job.marks.is_untouched() {
-        return Some(JobStopCause::Conflict);
+    if job.marks.is_untouched() && bypasses_key_limits(&executor.served, &job.job) {
+        return Some(JobStopCause::TwoKeys);
     }
 
     let missed_ms = passed_deadline_ms(job).or_else(|| missed_start_by_ms(job))?;
@@ -121,32 +122,6 @@ fn missed_start_by_ms(job: &ActiveJob) -> Option<u64> {
     let is_untouched = job.attempt <= 1 && job.marks.is_untouched();
     let start_by_ms = job.job.start_by_ms(job.due_ms, is_untouched)?;
     (start_by_ms < job.taken_ms).then_some(start_by_ms)
-}
-
-/// Whether a debounce has taken the job's id. `None` if the store doesn't answer.
-async fn is_superseded(executor: &JobExecutor, job: &ActiveJob) -> Option<bool> {
-    let holders = read_views_named(executor, job, job.job.id.clone())
-        .await
-        .ok()?;
-    let Some(holder) = holders.first() else {
-        // If the store still has this job, a newer one has ended before it, which only a debounce does.
-        let own = read_job_views(executor, job).await.ok()?;
-        return Some(!own.is_empty());
-    };
-
-    let record = job.current_lease().record % RECORDS;
-    Some(holder.job.supersedes(&job.job) && holder.job.follows().any(|earlier| earlier == record))
-}
-
-fn conflict_outcome(job: &ActiveJob) -> Outcome {
-    let wanted_id = facts::value(&job.job.meta, META_CONFLICT).unwrap_or_default();
-    Outcome::Dead {
-        reason: FailureReason::Permanent,
-        message: format!(
-            "a handler enqueued this job as {wanted_id:?}, but another job has that id: retry this one to run it, and give such \
-             jobs another id or on_conflict"
-        ),
-    }
 }
 
 /// The end of a dying job, with the error of its last attempt. `None` if the store doesn't answer, or has lost the job.

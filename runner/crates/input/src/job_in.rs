@@ -282,11 +282,15 @@ pub fn parse_edit(
         })?),
         None => None,
     };
+    let priority = match fields.get("priority") {
+        Some(raw) => Some(parse_text_with("priority", raw, str::parse)?),
+        None => None,
+    };
     let payload = match (
         fields.get_including_null("payload"),
         fields.get("payload_base64"),
     ) {
-        (None, None) if deadline.is_some() => None,
+        (None, None) if deadline.is_some() || priority.is_some() => None,
         (None, None) => {
             return Err(JobInputError(
                 "payload: expected payload or payload_base64, got neither".to_owned(),
@@ -297,6 +301,7 @@ pub fn parse_edit(
 
     let amendment = JobAmendment {
         payload,
+        priority,
         meta: Vec::new(),
         requeue: retry,
     };

@@ -12,6 +12,7 @@ pub(crate) mod retention;
 pub mod session;
 pub(crate) mod settlement;
 pub mod skipped_children;
+pub mod stand_ins;
 pub(crate) mod wake;
 
 use async_trait::async_trait;

@@ -18,6 +18,14 @@ use crate::fields::{JobFields, META_DEADLINE};
 use crate::json::{from_payload, to_json_or_empty};
 use crate::{Due, Job, OnConflict, Priority, Target};
 
+const META_ORDERING_KEY: &str = "hourhand.ordering_key";
+/// A job has at most one of these.
+const KEYS: [&str; 3] = [
+    META_ORDERING_KEY,
+    "hourhand.limit_key",
+    "hourhand.after_batch",
+];
+
 type Answer = Arc<dyn Fn(&FakeJob) -> FakeState + Send + Sync>;
 
 /// Keeps the jobs of a test in memory. It checks and deduplicates them, but runs nothing, and no time passes in it.
@@ -387,7 +395,13 @@ impl FakeJob {
             OnConflict::Keep => EnqueueResult::Kept,
             OnConflict::Reject => EnqueueResult::Conflict,
             OnConflict::Replace => {
+                let ordering_key = self.meta(META_ORDERING_KEY).map(str::to_owned);
                 self.fields = new.clone();
+                if let Some(key) = ordering_key
+                    && !KEYS.iter().any(|name| new.meta_value(name).is_some())
+                {
+                    self.fields.replace_meta(META_ORDERING_KEY.to_owned(), key);
+                }
                 EnqueueResult::Replaced
             }
             OnConflict::Reschedule => match rescheduled(&self.fields, new.due, &new.meta) {

@@ -99,7 +99,8 @@ export class FakeClient extends Client {
   #apply(rows) {
     for (const row of rows) {
       if ("json" in row) {
-        this.#add(row, true);
+        const { result } = this.#add(row, true);
+        if (result === "conflict") throw new Error(`the runner would refuse the row of job ${row.id}: its id is taken`);
         continue;
       }
       // The runner refuses a row that can mean several jobs, after the commit.
@@ -130,7 +131,7 @@ export class FakeClient extends Client {
     } else if (changes && entry.job.kind === job.kind) {
       const taken = job.meta.filter(([key]) => key === "hourhand.deadline" || key === "hourhand.batch");
       const moved = { ...entry.job, due, meta: [...new Map([...entry.job.meta, ...taken])] };
-      if (onConflict === "replace") [entry.job, result] = [job, "replaced"];
+      if (onConflict === "replace") [entry.job, result] = [replacing(job, entry.job), "replaced"];
       else if (!missesDeadline(moved, Date.now())) [entry.job, result] = [moved, "rescheduled"];
     }
     if (result !== "kept" && result !== "conflict") entry.isRow ||= isRow;
@@ -204,4 +205,14 @@ function checkAborted(ids, { signal } = {}) {
 /** @type {(job: CheckedJob) => boolean} */
 function keepsByDefault({ meta }) {
   return meta.some(([key]) => key === "hourhand.id_until" || key === "hourhand.after_batch");
+}
+
+/**
+ * Without a key of its own, a job stays in the order of the one that it replaces.
+ * @type {(job: CheckedJob, old: CheckedJob) => CheckedJob}
+ */
+function replacing(job, old) {
+  const hasKey = job.meta.some(([key]) => /^hourhand\.(ordering_key|limit_key|after_batch)$/.test(key));
+  const inherited = hasKey ? [] : old.meta.filter(([key]) => key === "hourhand.ordering_key");
+  return { ...job, meta: [...job.meta, ...inherited] };
 }

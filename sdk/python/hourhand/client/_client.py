@@ -109,7 +109,7 @@ class Client:
     ) -> Any:
         """Sends an event to the run with this kind and id.
 
-        Events with an `event_id` are read once each, in order. Without one, a run keeps only the first of a name.
+        Events with an `event_id` are read once each, in order. Without one, an equal event is a repeat.
         Returns `Enqueued`, or with `wait` "delivered", "late", "repeat", "too_late" or "unknown".
         """
         wait_s = None if wait is None else duration_ms("wait", wait) / 1000

@@ -81,7 +81,8 @@ class FakeClient(Client):
     def _apply(self, action: Action, jobs: list[Checked]) -> list[str]:
         for job in jobs:
             if action == "enqueue":
-                self._add(job, is_row=True)
+                if self._add(job, is_row=True).result == "conflict":
+                    raise AssertionError(f"the runner would refuse the row of job {job.id}: its id is taken")
                 continue
             # The runner refuses a row that can mean several jobs, after the commit.
             waiting = [each for each in self._all(job.id, job.keys.get("queue")) if each.state == "waiting"]
@@ -112,6 +113,9 @@ class FakeClient(Client):
             self.jobs.append(new)
         elif on_conflict == "replace" and job.kind == new.kind:
             result = "replaced"
+            has_key = any(f"hourhand.{name}" in new.meta for name in ("ordering_key", "limit_key", "after_batch"))
+            if not has_key and "hourhand.ordering_key" in job.meta:
+                new.meta["hourhand.ordering_key"] = job.meta["hourhand.ordering_key"]
             vars(job).update(vars(new), is_row=job.is_row)
         elif on_conflict == "reschedule" and job.kind == new.kind and checked.is_due_in_time(job.meta | new.meta):
             job.delay, job.at, result = new.delay, new.at, "rescheduled"

@@ -84,7 +84,13 @@ impl World {
         let holder = self.book.jobs.iter().position(is_holder);
         self.follow(&mut job);
         let mut text = line_of(&job);
-        (text["id_until"], text["on_conflict"]) = (json!("started"), json!(how));
+        // The other rules would supersede the job that it is to follow.
+        let rule = if holder.is_none() && !job.follows.is_empty() {
+            "keep"
+        } else {
+            how
+        };
+        (text["id_until"], text["on_conflict"]) = (json!("started"), json!(rule));
         // Only its record shows that a job has expired whose id another one has.
         let may_expire = holder.is_none()
             && job.place.delay_ms == 0

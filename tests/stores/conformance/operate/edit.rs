@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use hourhand_core::job::{
     ConcurrencyKey, DueTime, JobState, JobView, Mark, NewJob, OnConflict, PAYLOAD_BYTES_MAX,
-    TokenBatchNameSuffix,
+    Priority, TokenBatchNameSuffix,
 };
 use hourhand_core::outcome::Outcome;
+use hourhand_store::RepairStore;
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{
     BatchStore, ChangeJobs, ClaimJobs, FindJobs, FleetLimits, JobAmendment, JobChange,
@@ -496,4 +497,38 @@ pub async fn the_marks_of_a_job_outlast_its_history_and_go_with_a_replace<B: Fix
     )
     .await;
     assert_eq!(marks().await, Some((false, false)));
+}
+
+pub async fn an_edit_changes_the_priority<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut runner = ManualRunner::new(store, "s");
+    let jobs = [
+        job_with_id("a", "1"),
+        ordered("a", "2", "key"),
+        job_with_id("a", "3"),
+        job_with_id("a", "4"),
+    ];
+    enqueue_all(store, &jobs).await;
+
+    for (text, priority) in [
+        ("1", Priority::Low),
+        ("2", Priority::High),
+        ("3", Priority::High),
+        ("3", Priority::Normal),
+    ] {
+        let edit = JobAmendment {
+            priority: Some(priority),
+            ..JobAmendment::default()
+        };
+        assert_eq!(
+            store.amend(&job_ref("a", text), &edit, "").await,
+            Ok(JobChangeOutcome::Done)
+        );
+        assert_eq!(view(store, &id(text)).await.job.priority, priority);
+        assert_eq!(store.doctor(false).await, Ok(vec![]));
+    }
+
+    for expected in ["2", "3", "4", "1"] {
+        assert_eq!(runner.claim_one("a").await.job.id, id(expected));
+    }
 }

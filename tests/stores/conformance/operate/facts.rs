@@ -101,6 +101,7 @@ async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
         Verb::Edit => {
             let is_last_job = value(&stored(store, kind).await.meta, META_AFTER_BATCH).is_some();
             let edit = JobAmendment {
+                priority: None,
                 payload: (!is_last_job).then(|| Bytes::from_static(b"new")),
                 meta: vec![("own".to_owned(), "y".to_owned())],
                 requeue: false,

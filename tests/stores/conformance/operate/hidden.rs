@@ -25,6 +25,7 @@ async fn requeue(store: &dyn Store) {
 async fn fill_history(store: &dyn Store, events: usize) {
     for n in 0..events {
         let edit = JobAmendment {
+            priority: None,
             payload: Some(n.to_string().into()),
             ..JobAmendment::default()
         };
@@ -65,6 +66,7 @@ pub async fn a_requeue_stores_the_last_completion_however_long_the_history<B: Fi
 
     let first_us = complete(&hand, &job, None).await;
     let edit = JobAmendment {
+        priority: None,
         payload: Some(Bytes::from_static(b"new")),
         requeue: true,
         meta: Vec::new(),

@@ -1,8 +1,9 @@
 //! The rule for a job without `on_conflict` whose id is taken.
 
-use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict, facts};
+use hourhand_core::job::{DueTime, JobState, Mark, NewJob, OnConflict, facts};
 use hourhand_store::EnqueueDisposition::{self, Conflict, Created, Kept, Replaced, Rescheduled};
-use hourhand_store::work::repeats::conflict_job;
+use hourhand_store::checks::lasting_name;
+use hourhand_store::work::stand_ins::stand_in_for;
 use hourhand_store::{JobChange, JobChangeOutcome, RepairStore, Retention, Store};
 use hourhand_store::{JobListQuery, SettleReply};
 
@@ -30,6 +31,15 @@ fn order(queue: &str, payload: &'static str) -> NewJob {
         payload: payload.into(),
         ..job_with_id(queue, "order-41")
     }
+}
+
+fn debounced(payload: &'static str) -> NewJob {
+    let mut job = NewJob {
+        on_conflict: OnConflict::Replace,
+        ..order("a", payload)
+    };
+    facts::set(&mut job.meta, facts::META_ID_UNTIL, "started".to_owned());
+    job
 }
 
 async fn answer(store: &dyn Store, job: &NewJob) -> EnqueueDisposition {
@@ -269,14 +279,7 @@ pub async fn follow_up_jobs_go_by_the_same_rules_and_a_conflict_gets_a_stand_in<
             ..order(&queue, payload)
         };
         for _repeat in 0..2 {
-            enqueue_one(store, &job("parent")).await;
-            let parent = runner.claim_one("parent").await;
-            let end = committing(&parent, children(std::slice::from_ref(&child)));
-            assert_eq!(
-                runner.settle_all(&[end]).await,
-                [SettleReply::Done],
-                "{case}"
-            );
+            enqueue_as_follow_ups(&mut runner, store, std::slice::from_ref(&child)).await;
         }
 
         let query = JobListQuery {
@@ -288,17 +291,53 @@ pub async fn follow_up_jobs_go_by_the_same_rules_and_a_conflict_gets_a_stand_in<
         let holder = views.iter().find(|view| view.job.id == id("order-41"));
         assert_eq!(holder.expect("a job").job.payload, expected, "{case}");
 
-        let stand_in = conflict_job(&child, &id("order-41"));
+        let stand_in = stand_in_for(&child, &id("order-41"), 0);
         let stand_ins = views
             .iter()
-            .filter(|view| view.job.id.as_str().starts_with("conflict-"));
+            .filter(|view| facts::value(&view.job.meta, facts::META_CONFLICT).is_some());
         let found: Vec<_> = stand_ins
-            .map(|view| (Some(&view.job.id), &view.job.meta, view.state))
+            .map(|view| (Some(&view.job.id), view.state))
             .collect();
-        let wanted =
-            has_stand_in.then_some((stand_in.id.as_ref(), &stand_in.meta, JobState::Ready));
+        let wanted = has_stand_in.then_some((stand_in.id.as_ref(), JobState::Ready));
         assert_eq!(found, Vec::from_iter(wanted), "{case}");
     }
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+/// Completes a job that enqueues `jobs`.
+async fn enqueue_as_follow_ups(runner: &mut ManualRunner<'_>, store: &dyn Store, jobs: &[NewJob]) {
+    enqueue_one(store, &job("parent")).await;
+    let parent = runner.claim_one("parent").await;
+    let end = committing(&parent, children(jobs));
+    assert_eq!(runner.settle_all(&[end]).await, [SettleReply::Done]);
+}
+
+pub async fn a_follow_up_job_with_a_used_id_keeps_its_place<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut runner = ManualRunner::new(store, "s");
+    prepare(&mut runner, store, "a", Fate::CancelledBeforeStart, KEEP).await;
+
+    let jobs = ["before", "order-41", "after"].map(|id| job_with_id("a", id));
+    enqueue_as_follow_ups(&mut runner, store, &jobs).await;
+
+    for job in jobs {
+        assert_eq!(Some(runner.claim_one("a").await.job.id), job.id);
+    }
+    assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+pub async fn a_follow_up_debounce_takes_the_id_of_a_prefetched_job<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut runner = ManualRunner::new(store, "s");
+    let later = |payload| NewJob {
+        due: DueTime::In(60_000),
+        ..debounced(payload)
+    };
+    enqueue_one(store, &later("old")).await;
+    assert_eq!(runner.prefetch(&["a"], 1).await.len(), 1);
+
+    enqueue_as_follow_ups(&mut runner, store, &[later("new")]).await;
+    assert_eq!(view(store, &id("order-41")).await.job.payload, "new");
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
@@ -328,14 +367,6 @@ pub async fn replace_keeps_the_ordering_key<B: Fixture>(fixture: B) {
 pub async fn a_job_does_not_wait_for_the_retry_of_one_that_it_supersedes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut runner = ManualRunner::new(store, "s");
-    let debounced = |payload| {
-        let mut job = NewJob {
-            on_conflict: OnConflict::Replace,
-            ..order("a", payload)
-        };
-        facts::set(&mut job.meta, facts::META_ID_UNTIL, "started".to_owned());
-        job
-    };
     enqueue_one(store, &debounced("old")).await;
     let old = runner.claim_one("a").await;
     enqueue_one(store, &debounced("new")).await;
@@ -350,6 +381,8 @@ pub async fn a_job_does_not_wait_for_the_retry_of_one_that_it_supersedes<B: Fixt
     let new = runner.claim_when_due("a").await;
     assert_eq!(new.job.payload, "new");
     assert!(new.due_ms > asked_ms);
+    let old_name = lasting_name(&old.job.id, old.lease.record);
+    assert!(view(store, &old_name).await.marks.has(Mark::Superseded));
     assert_eq!(new.marks.due_ms_before_postponing(new.due_ms), asked_ms);
 }
 

@@ -146,6 +146,7 @@ pub async fn all_attempts_count_also_after_a_requeue_and_an_edit<B: Fixture>(fix
             .amend(
                 &old,
                 &JobAmendment {
+                    priority: None,
                     payload: Some("mended".into()),
                     requeue: false,
                     meta: Vec::new()

@@ -295,6 +295,7 @@ pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     let first = stepped_us().await.expect("it has stepped");
     pass(store, 2).await;
     let edit = JobAmendment {
+        priority: None,
         payload: Some("new".into()),
         requeue: true,
         meta: Vec::new(),

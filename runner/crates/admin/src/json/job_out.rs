@@ -48,6 +48,7 @@ pub struct JobOut<'a> {
     priority: Priority,
     /// The attempt that is running or ran last; 0 before the first.
     attempt: u32,
+    /// Before the first attempt, it is 5 unless the job has a limit of its own, because the handler's is unknown.
     max_attempts: u32,
     /// How many runners in a row were lost while they ran the job.
     crashes: u32,

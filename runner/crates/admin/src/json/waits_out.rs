@@ -1,6 +1,6 @@
 //! Explains why a job waits, from the state of its queue and the heartbeats of the runners.
 
-use hourhand_core::job::{BlockedByKey, ConcurrencyKey, JobState, JobView};
+use hourhand_core::job::{BlockedByKey, ConcurrencyKey, JobState, JobView, Priority};
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::report::LiveRunner;
@@ -84,10 +84,22 @@ pub fn wait_reasons(
         ProblemCause::UnavailableDatabase | ProblemCause::UnavailableOrigin
     );
     if could_start_now || cause.is_unserved() || is_outage {
-        waits.push(WaitReasonOut {
-            reason: cause.delay_cause(),
-            message: describe_lane_wait(&lane, cause),
-        });
+        let is_contended = matches!(
+            cause,
+            LaneWaitReason::SlotsFull(_)
+                | LaneWaitReason::RunnerLimit(_)
+                | LaneWaitReason::Turn(_)
+                | LaneWaitReason::TooSlow
+        );
+        let reason = cause.delay_cause();
+        let mut message = describe_lane_wait(&lane, cause);
+        if is_contended && overdue_lane.is_some() && view.job.priority != Priority::High {
+            message += &format!(
+                ". Due jobs of a higher priority than {} start first: `hourhand job edit --priority` changes it",
+                view.job.priority
+            );
+        }
+        waits.push(WaitReasonOut { reason, message });
     }
     waits
 }

@@ -1,7 +1,7 @@
 //! Why a job was not enqueued, or may not have been.
 
 use hourhand_client::EnqueueError;
-use hourhand_core::job::{DueTime, IdReservation, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, IdReservation, NewJob};
 use hourhand_core::names::JobId;
 use hourhand_store::{EnqueueReply, FindJobs, IdRetention};
 
@@ -39,10 +39,7 @@ pub fn frees_id_early(job: &NewJob) -> bool {
     if job.facts().event_name().is_some() {
         return false;
     }
-    if matches!(
-        job.on_conflict,
-        OnConflict::Replace | OnConflict::Reschedule
-    ) {
+    if job.on_conflict.changes_holder() {
         return true;
     }
 
@@ -67,6 +64,8 @@ pub async fn id_conflict_error(
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::job::OnConflict;
+
     use hourhand_core::job::facts::META_ID_UNTIL;
     use hourhand_store::StoreError;
 

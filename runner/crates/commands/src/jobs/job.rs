@@ -8,13 +8,12 @@ use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_admin::operate::find::queue_of_unfinished;
 use hourhand_admin::operate::find::{
-    RemovedJobOut, find_job, locate_job, read_wait_reasons, removed_jobs,
+    RemovedJobOut, find_job, locate_job, queue_of_unfinished, read_wait_reasons, removed_jobs,
 };
 use hourhand_admin::operate::steps::{read_steps, retry_or_reschedule_advice};
 use hourhand_core::clock::wall_ms;
-use hourhand_core::job::JobState;
+use hourhand_core::job::{JobState, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_input::job_in::parse_time_or_delay;
 use hourhand_store::{JobAmendment, JobChange};
@@ -134,7 +133,7 @@ pub struct JobEditArgs {
     #[command(flatten)]
     job: SingleJobArgs,
     /// New payload: text, @FILE for the bytes of a file, or - for stdin
-    #[arg(allow_negative_numbers = true, required_unless_present_any = ["payload_file", "deadline"])]
+    #[arg(allow_negative_numbers = true, required_unless_present_any = ["payload_file", "deadline", "priority"])]
     payload: Option<OsString>,
     /// Use the bytes of this file as payload
     #[arg(long, value_name = "FILE", conflicts_with = "payload")]
@@ -142,6 +141,9 @@ pub struct JobEditArgs {
     /// New deadline: a duration from now, or a time in RFC 3339
     #[arg(long, value_name = "WHEN", allow_hyphen_values = true)]
     deadline: Option<String>,
+    /// New priority: high, normal or low
+    #[arg(long, value_name = "LEVEL")]
+    priority: Option<Priority>,
     /// Also retry the job: run a finished one again as new, and a scheduled one now
     #[arg(long)]
     retry: bool,
@@ -337,6 +339,7 @@ async fn edit_job(
     let job_ref = locate_job(&*store, args.job.queue.as_ref(), &args.job.id).await?;
     let edit = JobAmendment {
         payload,
+        priority: args.priority,
         meta: Vec::new(),
         requeue: args.retry,
     };

@@ -14,7 +14,7 @@ use crate::input::payload;
 /// Arguments of `send`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "An event may come before its wait. Without --event-id, a workflow keeps the first event of each name.\nWith --wait, \
+    after_help = "An event may come before its wait. Without --event-id, an event with the same name and payload is a repeat.\nWith --wait, \
                   the exit code is 0 for each result. It is 1 if the event's job did not complete, as when \
                   there is no such workflow. It is 5 if the event went to the spool, where it is not lost."
 )]

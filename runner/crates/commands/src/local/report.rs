@@ -2,7 +2,7 @@
 
 use hourhand_admin::json::job_out::micros_to_millis;
 use hourhand_core::effects::JobProgress;
-use hourhand_core::job::{DueTime, NewJob};
+use hourhand_core::job::{DueTime, NewJob, OnConflict};
 use hourhand_core::outcome::{Outcome, RESULT_KEPT_BYTES};
 use hourhand_core::steps::{Step, TIMED_OUT};
 use hourhand_util::units::rfc3339;
@@ -315,6 +315,11 @@ pub fn child_to_json(child: &NewJob) -> Value {
     put("at", at.into());
     put("max_attempts", child.max_attempts.into());
     put("timeout_ms", child.timeout_ms.into());
+    let has_rule = child.on_conflict != OnConflict::Unset;
+    put(
+        "on_conflict",
+        has_rule.then(|| child.on_conflict.as_str()).into(),
+    );
 
     let meta: Map<String, Value> = child
         .meta

@@ -27,7 +27,7 @@ pub(crate) fn add_job_row(table: &mut TextTable, view: &JobView) {
         view.job.kind.to_string(),
         view.job.queue.to_string(),
         view.state_word().to_owned(),
-        format!("{}/{}", view.attempt, view.max_attempts),
+        view.attempts_text("/"),
         rfc3339(view.due_ms),
         view.error
             .as_ref()
@@ -99,10 +99,7 @@ fn summary_fields(view: &JobView) -> JobDetailFields {
         ("queue", job.queue.to_string()),
         ("state", view.state_word().to_owned()),
         ("priority", job.priority.to_string()),
-        (
-            "attempt",
-            format!("{} of {}", view.attempt, view.max_attempts),
-        ),
+        ("attempt", view.attempts_text(" of ")),
     ];
     if view.crashes > 0 {
         fields.push(("crashes", view.crashes.to_string()));

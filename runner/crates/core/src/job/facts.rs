@@ -52,7 +52,7 @@ pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 32] = [
     define(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
-    define(META_CONFLICT, MetaValueType::JobId, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
+    define(META_CONFLICT, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_CALLER, MetaValueType::Json, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
 ];
 

@@ -31,7 +31,7 @@ spelled! {
         /// When it last ended as cancelled.
         CancelledAt = "cancelled_us",
         /// When it was last cancelled in another way than by a row of an outbox table. An older row doesn't undo that.
-        CancelAskedAt = "cancel_asked_us",
+        CancelledDirectlyAt = "cancelled_directly_us",
         /// When it last became a dead letter.
         DiedAt = "dead_us",
         /// A runner was lost with it since its last completion.
@@ -42,6 +42,8 @@ spelled! {
         Cancelling = "cancelling",
         /// It becomes a dead letter unless it has a receipt.
         Dying = "dying",
+        /// A debounce with its id was claimed while it waited for a retry. It is cancelled unless it has a receipt.
+        Superseded = "superseded",
         /// It was cancelled because the job that has handed its id over was.
         CancelledAtHandOver = "cancelled_at_hand_over",
         /// `store copy` has cancelled it, because the other store no longer had it.
@@ -175,6 +177,7 @@ impl JobMarks {
         self.set(Mark::RequeuedAt, now_us);
         self.set(Mark::Retried, true);
         self.set(Mark::CancelledByCopy, false);
+        self.set(Mark::Superseded, false);
 
         for mark in Mark::OF_WEBHOOK {
             self.set(mark, false);

@@ -9,15 +9,12 @@ mod tests;
 use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::event::{EventDeliveryResult, WorkflowEventRef};
 use super::{EVENT_BYTES_MAX, RawJson, Step};
-use crate::hex;
 
 /// How many ids of read events a run passes to the run to which it hands over.
 const HANDED_IDS_MAX: usize = 100;
-const DIGEST_BYTES: usize = 8;
 
 /// The events that have reached a run. It is stored as JSON, so its keys can't change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,22 +46,28 @@ impl IncomingWorkflowEvent<'_> {
     /// For an event without an id that differs from the first one of its name: the same event with an id that follows from its
     /// value. So only an equal event repeats it.
     pub fn as_further_event(&self) -> Option<WorkflowEventRef> {
-        let first_value = match self.reading_step() {
-            Some(step) => step.value.as_ref(),
-            None => self.stored_value,
-        };
-        if self.event.id.is_some() || first_value?.is_equivalent(self.value) {
+        if self.event.id.is_some() {
             return None;
         }
 
-        let mut value: serde_json::Value =
-            serde_json::from_str(self.value.as_str()).unwrap_or_default();
-        value.sort_all_objects();
-        let digest = Sha256::digest(value.to_string());
-        Some(WorkflowEventRef {
+        let digest = self.value.digest();
+        (self.first_digest()? != digest).then(|| WorkflowEventRef {
             name: self.event.name.clone(),
-            id: Some(format!("#{}", hex::encode(&digest[..DIGEST_BYTES]))),
+            id: Some(digest),
         })
+    }
+
+    /// The digest of the run's earlier event with this name and id, if it is known.
+    fn first_digest(&self) -> Option<String> {
+        let Some(step) = self.reading_step() else {
+            return self.stored_value.map(RawJson::digest);
+        };
+
+        // A completed run keeps only the digest, and one of version 0.6 keeps nothing.
+        if self.has_ended && step.value.is_none() {
+            return step.value_digest.clone();
+        }
+        Some(step.digest_of_value())
     }
 
     fn reading_step(&self) -> Option<&Step> {
@@ -142,9 +145,8 @@ impl EventInbox {
 
     /// The inbox of the run to which a run with these steps hands over.
     pub fn handed_over(&self, steps: &[Step]) -> Self {
-        let read = steps.iter().filter_map(Step::event);
         let mut read_earlier = self.read_earlier.clone();
-        read_earlier.extend(read.filter(|event| event.id.is_some()));
+        read_earlier.extend(steps.iter().filter_map(event_with_senders_id));
         read_earlier.drain(..read_earlier.len().saturating_sub(HANDED_IDS_MAX));
 
         let mut next = Self {
@@ -200,6 +202,12 @@ impl EventInbox {
     fn is_too_large(&self) -> bool {
         RawJson::of(self).as_str().len() > EVENT_BYTES_MAX
     }
+}
+
+/// The event that a step has read, unless it came without an id.
+fn event_with_senders_id(step: &Step) -> Option<WorkflowEventRef> {
+    let event = step.event()?;
+    (*event.id.as_ref()? != step.digest_of_value()).then_some(event)
 }
 
 fn events_read_by(steps: &[Step]) -> HashSet<WorkflowEventRef> {

@@ -160,6 +160,10 @@ impl WorkflowStateEntryHeader {
 pub fn summarize_steps(steps: &[Step]) -> String {
     let without_data = |step: &Step| Step {
         value: None,
+        value_digest: step
+            .event()
+            .filter(|event| event.id.is_none())
+            .map(|_| step.digest_of_value()),
         error: step
             .error
             .clone()

@@ -9,8 +9,7 @@ use hourhand_store::{
 };
 
 use super::job_keys::{
-    KeyLimitBypassWarnings, keyed_lane_claim, needs_keys, take_misplaced, unkeyed_lane_claims,
-    with_payload_key,
+    keyed_lane_claim, needs_keys, take_misplaced, unkeyed_lane_claims, with_payload_key,
 };
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
@@ -25,7 +24,6 @@ pub(super) struct ClaimClient {
     served: Arc<ServedHandlers>,
     /// Moving average, in microseconds.
     pub(super) round_trip_us: f64,
-    key_limit_warnings: KeyLimitBypassWarnings,
 }
 
 pub(super) enum ClaimError {
@@ -43,7 +41,6 @@ impl ClaimClient {
             served: runner.served.clone(),
             heartbeat,
             round_trip_us: 500.0,
-            key_limit_warnings: KeyLimitBypassWarnings::default(),
         }
     }
 
@@ -79,8 +76,6 @@ impl ClaimClient {
         self.store_handle
             .metrics
             .record_claim(elapsed, &claimed.jobs);
-        self.key_limit_warnings
-            .warn_once_per_kind(&request.lanes, &claimed.jobs);
         Ok((claimed, sent_at))
     }
 

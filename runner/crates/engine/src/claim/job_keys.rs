@@ -3,14 +3,9 @@
 //! Such jobs are claimed twice. The first claim takes them from their lane whatever the kind's
 //! limits, and they move to the lane for keys. Only a claim from there starts them.
 
-use std::collections::HashSet;
-
 use hourhand_core::job::{ConcurrencyKey, Job, KEY_BYTES_MAX};
-use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_store::{
-    ClaimedJob, FleetLimits, JobKeyAssignment, LaneClaimRequest, ThroughputLimits,
-};
+use hourhand_store::{ClaimedJob, FleetLimits, JobKeyAssignment, LaneClaimRequest};
 use serde_json::Value;
 
 use crate::shared::served::ServedHandlers;
@@ -101,36 +96,21 @@ pub(crate) fn take_misplaced(
         .collect()
 }
 
-/// The kinds for which the runner has logged that ordering keys bypass `[fleet.key]`.
-#[derive(Default)]
-pub(crate) struct KeyLimitBypassWarnings(HashSet<Name>);
+/// Whether the job's ordering key would let it exceed the limits of the key in its payload. A job waits for only one key.
+pub(crate) fn bypasses_key_limits(served: &ServedHandlers, job: &Job) -> bool {
+    let Some(ConcurrencyKey::Ordering(ordering_key)) = job.key() else {
+        return false;
+    };
+    let Some(handler) = served.handler(&job.kind).filter(|_| job.event().is_none()) else {
+        return false;
+    };
+    let pointer = handler.fleet.key_from.as_deref();
+    let Some(limit_key) = pointer.and_then(|pointer| key_at_pointer(&job.payload, pointer)) else {
+        return false;
+    };
 
-impl KeyLimitBypassWarnings {
-    pub(crate) fn warn_once_per_kind(&mut self, lanes: &[LaneClaimRequest], jobs: &[ClaimedJob]) {
-        for claim in lanes {
-            let has_key_limits = claim
-                .fleet
-                .is_some_and(|fleet| fleet.key != ThroughputLimits::default());
-            if !has_key_limits {
-                continue;
-            }
-
-            let kind = &claim.lane.kind;
-            let with_ordering_key = jobs.iter().find(|claimed| {
-                claimed.job.kind == *kind
-                    && matches!(claimed.job.key(), Some(ConcurrencyKey::Ordering(_)))
-            });
-            if let Some(claimed) = with_ordering_key
-                && self.0.insert(kind.clone())
-            {
-                tracing::warn!(
-                    %kind,
-                    job = %claimed.job.id,
-                    "the limits of [fleet.key] do not apply to jobs with an ordering key"
-                );
-            }
-        }
-    }
+    // Jobs of one ordering key run one at a time, which satisfies any concurrency.
+    limit_key != ordering_key || handler.fleet.limits.key.rate.is_some()
 }
 
 /// The value at a JSON pointer in the payload, as text, truncated if long. `None` if it is missing,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use hourhand_core::job::JobView;
-use hourhand_core::names::JobId;
 use hourhand_store::checks::lasting_name;
 
 use super::executor::JobExecutor;
@@ -14,19 +13,10 @@ pub(crate) async fn read_job_views(
     executor: &JobExecutor,
     job: &ActiveJob,
 ) -> Result<Vec<JobView>, String> {
-    // A newer job may have its id.
-    let name = lasting_name(&job.job.id, job.current_lease().record);
-    read_views_named(executor, job, name).await
-}
-
-/// Reads the job with this name in the queue of a running job.
-pub(crate) async fn read_views_named(
-    executor: &JobExecutor,
-    job: &ActiveJob,
-    name: JobId,
-) -> Result<Vec<JobView>, String> {
     let store = Arc::clone(&executor.store_handle.store);
     let queue = job.job.queue.clone();
+    // A newer job may have its id.
+    let name = lasting_name(&job.job.id, job.current_lease().record);
     let find = async move { store.find(Some(&queue), &name).await };
 
     // Not on the guest threads: they may all be computing when the store replies.

@@ -106,6 +106,7 @@ impl EventRecipientJob {
             id: self.view.job.id.clone(),
         };
         let amendment = JobAmendment {
+            priority: None,
             payload: None,
             meta: vec![(META_INBOX.to_owned(), WorkflowRunKey::of(&self.job).0)],
             requeue: false,

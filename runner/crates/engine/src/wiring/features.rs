@@ -29,6 +29,7 @@ use crate::settle::conflicts::StateConflictLogger;
 use crate::settle::dead_letters::ThrottledDeadLetterLogger;
 use crate::shared::fleet_share::FleetShareLimiter;
 use crate::shared::served::ServedHandlers;
+use crate::stand_ins::StandInCheck;
 use crate::steps::hooks::WorkflowHooks;
 use crate::stopped_jobs::StoppedJobCheck;
 use crate::webhooks::origins::WebhookServerStatesByOrigin;
@@ -62,6 +63,7 @@ impl RunnerFeatures {
         vec![
             // First, so that an expired or cancelled job doesn't acquire its schedule.
             Arc::new(StoppedJobCheck),
+            Arc::new(StandInCheck),
             schedule_gate,
             self.outbox_gate.clone(),
             self.canaries.clone(),

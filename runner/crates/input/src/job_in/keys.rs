@@ -84,13 +84,13 @@ keys! {
         to: Option<String>,
         /// With `to`: the name of the event. The job's result is `delivered`, `late`, `repeat`, `too_late` or `unknown`.
         event: Option<String>,
-        /// With `event`: your id for the event. A workflow reads events with ids once each, in order. Without one, it keeps only the first event of a name.
+        /// With `event`: your id for the event. A workflow reads events with ids once each, in order. Without one, an event with the same name and payload is a repeat.
         event_id: Option<String>,
     }
 }
 
 keys! {
-    /// A new payload or deadline for a job.
+    /// A new payload, deadline or priority for a job.
     #[schemars(rename = "Edit")]
     JobEditSchema, EDIT {
         /// The handler gets the text of this JSON, byte for byte.
@@ -102,5 +102,8 @@ keys! {
         retry: Option<bool>,
         /// A new deadline: a time, or a duration from now.
         deadline: Option<String>,
+        /// A new priority.
+        #[schemars(extend("enum" = Priority::ALL))]
+        priority: Option<String>,
     }
 }

@@ -6,7 +6,7 @@
 //! because it is meant for whichever job has the id by then.
 
 use async_trait::async_trait;
-use hourhand_core::job::DueTime;
+use hourhand_core::job::{DueTime, Priority};
 use hourhand_store::checks::named_record;
 use hourhand_store::operate::change::message_of;
 use hourhand_store::{ChangeJobs, JobAmendment, JobChange, JobChangeOutcome, JobRef, StoreError};
@@ -77,8 +77,15 @@ impl ChangeJobs for RedisStore {
             Some(payload) => [b"=", &payload[..]].concat(),
             None => Vec::new(),
         };
+        let priority = amendment.priority.map_or("", Priority::as_str);
         let meta = serde_json::json!(amendment.meta).to_string();
-        let options = [message_of(by)?.into(), requeue.into(), payload, meta.into()];
+        let options = [
+            message_of(by)?.into(),
+            requeue.into(),
+            payload,
+            meta.into(),
+            priority.into(),
+        ];
 
         let jobs = std::slice::from_ref(job);
         let outcomes = self

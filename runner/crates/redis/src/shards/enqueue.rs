@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, Mark, NewJob, OnConflict};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, Mark, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::{check_batch, is_same_row, lasting_record};
 use hourhand_store::work::repeats::{IdHolder, IdHolderSummary};
@@ -108,7 +108,7 @@ impl ClusterStore {
                 ShardChoiceForNewJob::IdTaken(state, due_ms) => {
                     let Some(id) = &jobs[index].id else { continue };
                     let disposition = self
-                        .answer_for_taken_id(&jobs[index], id, state)
+                        .answer_for_taken_id(&jobs[index], id)
                         .await
                         .map_err(as_nothing_written)?;
                     if disposition == EnqueueDisposition::Created {
@@ -167,12 +167,11 @@ impl ClusterStore {
         combine_shard_errors(&errors, was_any_rejected)
     }
 
-    /// The answer for a job whose id a job in this state has, in another shard. `Created` if it may take the id.
+    /// The answer for a job whose id a job in another shard has. `Created` if it may take the id.
     pub(super) async fn answer_for_taken_id(
         &self,
         job: &NewJob,
         id: &JobId,
-        state: JobState,
     ) -> Result<EnqueueDisposition, StoreError> {
         use EnqueueDisposition::{Conflict, Created, Kept};
 
@@ -185,11 +184,7 @@ impl ClusterStore {
         }
         let Some(view) = self.find(Some(&job.queue), id).await?.pop() else {
             // A shard doesn't report the summary of a remembered id.
-            return Ok(if state == JobState::Completed {
-                Kept
-            } else {
-                Conflict
-            });
+            return Ok(Conflict);
         };
 
         let payload = (!view.job.is_hand_over()).then_some(&view.job.payload[..]);

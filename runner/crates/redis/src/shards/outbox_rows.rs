@@ -144,7 +144,7 @@ impl ClusterStore {
                     OutboxRowAction::Enqueue(new_job, _),
                 ) => {
                     let Some(id) = &new_job.id else { continue };
-                    let answer = self.answer_for_taken_id(new_job, id, state).await?;
+                    let answer = self.answer_for_taken_id(new_job, id).await?;
                     let reply = if answer == EnqueueDisposition::Kept {
                         OutboxRowReply::Result(OutboxRowResult::Kept)
                     } else {

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
 use std::sync::Arc;
 
-use hourhand_core::job::{JobState, NewJob, OnConflict};
+use hourhand_core::job::{JobState, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::named_record;
 use hourhand_store::{StoreError, StoreErrorCause};
@@ -87,10 +87,7 @@ impl<'a> From<&'a NewJob> for JobShardRoutingFields<'a> {
             id: job.id.as_ref(),
             has_gate: needs_gates(job),
             is_event: job.facts().event_name().is_some(),
-            takes_id: matches!(
-                job.on_conflict,
-                OnConflict::Replace | OnConflict::Reschedule
-            ),
+            takes_id: job.on_conflict.changes_holder(),
             relayed: None,
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use hourhand_core::effects::StateEffects;
-use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob, Priority};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::named_record;
@@ -63,8 +63,9 @@ impl RedisStore {
         settlements: &[Settlement],
     ) -> Result<Vec<SettleReply>, StoreError> {
         // The script may have to cancel a hand-over, or to change the job that has a chosen id.
-        let chosen =
-            follow_up_jobs(settlements).filter(|job| job.facts().generated_id_prefix().is_none());
+        let chosen = follow_up_jobs(settlements).filter(|job| {
+            job.facts().generated_id_prefix().is_none() || job.on_conflict != OnConflict::Keep
+        });
         let own_lanes = settlements.iter().map(|settlement| settlement.lane.clone());
         let lanes = NumberedLanes::new(own_lanes.chain(chosen.map(Lane::from))).with_twins();
         let child_lanes = NumberedLanes::new(follow_up_jobs(settlements).map(Lane::from));

@@ -1,7 +1,7 @@
 //! Enqueueing: the Rust side of lua/enqueue.lua.
 
 use async_trait::async_trait;
-use hourhand_core::job::{DueTime, NewJob, OnConflict, Priority};
+use hourhand_core::job::{DueTime, NewJob, Priority};
 use hourhand_store::checks::{check_batch, random_text};
 use hourhand_store::{EnqueueDisposition, EnqueueJobs, EnqueueReply, Lane, StoreError};
 use redis::Value;
@@ -106,11 +106,7 @@ impl EnqueueJobs for RedisStore {
 
 /// Whether the job replaces or reschedules a waiting job with its id.
 fn changes_existing_job(job: &NewJob) -> bool {
-    job.id.is_some()
-        && matches!(
-            job.on_conflict,
-            OnConflict::Replace | OnConflict::Reschedule
-        )
+    job.id.is_some() && job.on_conflict.changes_holder()
 }
 
 fn enqueue_arguments(

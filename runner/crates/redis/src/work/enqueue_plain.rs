@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use hourhand_core::job::facts::{META_BATCHES, PREFIX, is_hidden};
-use hourhand_core::job::{JobState, NewJob, OnConflict, Priority};
+use hourhand_core::job::{JobState, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::generated_record;
 use hourhand_store::{BATCH_MAX, EnqueueDisposition, EnqueueReply, Lane, StoreError};
@@ -101,11 +101,7 @@ fn fit_fast_path(jobs: &[NewJob]) -> bool {
         |key: &str| key.starts_with(PREFIX) && key != META_BATCHES && !is_hidden(key);
 
     for job in jobs {
-        let is_plain_insert = job.age_ms == 0
-            && !matches!(
-                job.on_conflict,
-                OnConflict::Replace | OnConflict::Reschedule
-            );
+        let is_plain_insert = job.age_ms == 0 && !job.on_conflict.changes_holder();
         if !is_plain_insert {
             return false;
         }

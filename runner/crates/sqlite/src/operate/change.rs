@@ -298,7 +298,7 @@ impl<'a> JobChanger<'a> {
 
     fn mark_cancel(&self, past: &mut JobHistoryRow) {
         if self.is_by_operator {
-            past.marks.set(Mark::CancelAskedAt, self.tx.now_us);
+            past.marks.set(Mark::CancelledDirectlyAt, self.tx.now_us);
         }
     }
 
@@ -398,7 +398,7 @@ impl<'a> JobChanger<'a> {
             return self.recall_if_prefetched(lease);
         }
 
-        let row = edit::apply_edit(self.tx, row, job, edit, self.message)?;
+        let row = edit::apply_edit(self.tx, row, job, edit, self.message, &mut self.inserter)?;
         if edit.requeue && row.state(self.tx) != JobState::Ready {
             self.requeue(&row)
         } else {

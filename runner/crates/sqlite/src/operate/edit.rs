@@ -11,7 +11,8 @@ use hourhand_store::{JobAmendment, StoreError};
 use crate::file::tx::Tx;
 use crate::tables::finish::update_retained_size;
 use crate::tables::holders::JobWithoutPayload;
-use crate::tables::rows::{JobHistoryRow, JobRow, meta_json};
+use crate::tables::lane_heads::WaitingJobInserter;
+use crate::tables::rows::{JobHistoryRow, JobRow, lane_part, meta_json};
 
 /// Refuses a payload for the last job of a batch.
 pub(super) fn check_editable(job: &Job, edit: &JobAmendment) -> Result<(), StoreError> {
@@ -32,15 +33,25 @@ pub(super) fn apply_edit(
     job: Job,
     edit: &JobAmendment,
     message: &str,
+    inserter: &mut WaitingJobInserter,
 ) -> Result<JobRow, StoreError> {
     let meta = edited_meta_json(job.meta, edit)?;
     let payload = edit.payload.as_ref().unwrap_or(&job.payload);
-    if meta.is_none() && job.payload == *payload {
+    let priority = edit.priority.unwrap_or(job.priority);
+    if meta.is_none() && job.payload == *payload && job.priority == priority {
         return Ok(row);
     }
 
-    let update = "UPDATE jobs SET payload = ?2, meta = ifnull(?3, meta) WHERE record = ?1";
-    tx.exec(update, (row.record, &payload[..], meta))?;
+    let update =
+        "UPDATE jobs SET payload = ?2, meta = ifnull(?3, meta), priority = ?4 WHERE record = ?1";
+    let changes_index = row.is_waiting() && job.priority != priority;
+    if changes_index {
+        row.waiting_row().delete(tx)?;
+    }
+    tx.exec(
+        update,
+        (row.record, &payload[..], meta, lane_part(priority, 0)),
+    )?;
     let mut row = JobRow::load_without_lease(tx, row.record, row.lane_row_ids())?.unwrap_or(row);
 
     let mut past = row.past_or_new();
@@ -61,6 +72,10 @@ pub(super) fn apply_edit(
             ),
         )?;
         update_retained_size(tx, &row, &mut past)?;
+    }
+
+    if changes_index {
+        inserter.insert(tx, &row.waiting_row_with(&past, tx.anchor))?;
     }
 
     row.past = Some(past);

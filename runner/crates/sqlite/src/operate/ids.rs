@@ -4,7 +4,7 @@
 //! kept. Expiry is checked when a new job wants the id, so it does not depend on timely pruning.
 
 use async_trait::async_trait;
-use hourhand_core::job::{JobState, Mark, id_until};
+use hourhand_core::job::{IdReservation, JobState, Mark, id_until};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{generated_record, lasting_name, named_record};
 use hourhand_store::history::finished_state;
@@ -16,6 +16,7 @@ use crate::file::database::NeedsFsync;
 use crate::file::tx::{LaneAndQueueIds, Tx};
 use crate::tables::finish::forget_id;
 use crate::tables::holders::{JobWithoutPayload, summarize_holder};
+use crate::tables::rows::LeaseRow;
 
 #[async_trait]
 impl JobIdReservationStore for SqliteStore {
@@ -242,6 +243,24 @@ impl JobIdOwner {
         }
     }
 
+    /// Whether a prefetched job has the id until it starts.
+    pub(crate) fn is_about_to_free_id(&self, tx: &Tx<'_>) -> bool {
+        let Self::Job {
+            job,
+            by_lasting_name: false,
+        } = self
+        else {
+            return false;
+        };
+
+        let is_prefetched = job
+            .row
+            .lease
+            .as_ref()
+            .is_some_and(|lease| lease.is_prefetched(tx));
+        is_prefetched && id_until(&job.job.meta) == Some(IdReservation::Started)
+    }
+
     /// Whether the id is free now.
     pub(crate) fn has_freed_id(&self, tx: &Tx<'_>) -> bool {
         if let Self::Job {
@@ -268,12 +287,12 @@ impl JobIdOwner {
         let state = self.state(tx);
         let (is_being_cancelled, summary) = match self {
             Self::Job { job, .. } => {
-                let recall = job
+                let is_recalled = job
                     .row
                     .lease
                     .as_ref()
-                    .and_then(|lease| lease.recall.as_deref());
-                let is_being_cancelled = recall == Some("c") || job.row.has_mark(Mark::Cancelling);
+                    .is_some_and(LeaseRow::is_cancel_requested);
+                let is_being_cancelled = is_recalled || job.row.has_mark(Mark::Cancelling);
                 (
                     is_being_cancelled,
                     summarize_holder(tx, job.row.record, state, None)?,
@@ -289,14 +308,14 @@ impl JobIdOwner {
         })
     }
 
-    /// See [`Mark::CancelAskedAt`]; 0 if that is unknown.
-    pub(crate) fn cancel_asked_ms(&self) -> u64 {
+    /// See [`Mark::CancelledDirectlyAt`]; 0 if that is unknown.
+    pub(crate) fn cancelled_directly_ms(&self) -> u64 {
         match self {
             Self::Job { job, .. } => job
                 .row
                 .past
                 .as_ref()
-                .map_or(0, |past| past.marks.get(Mark::CancelAskedAt) / 1_000),
+                .map_or(0, |past| past.marks.get(Mark::CancelledDirectlyAt) / 1_000),
             Self::Remembered { .. } => 0,
         }
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
-use crate::tables::holders::summarize_holder;
 use hourhand_core::job::{JobMarks, JobState};
 use hourhand_core::names::KEYED;
 use hourhand_store::history::finished_state;
@@ -15,6 +14,7 @@ pub(crate) use self::removable::{LaneIdRange, RemovableJob, jobs_past_retention}
 use self::removable::{oldest_removable_jobs, will_be_spared};
 use super::rows::{FinishedJobColumns, JobHistoryRow, JobRow};
 use crate::file::tx::{LaneAndQueueIds, SQL_INTEGER_MAX, Tx};
+use crate::tables::holders::summarize_holder;
 
 mod dates;
 mod removable;

@@ -4,7 +4,7 @@
 //! the list of leases, and releases them; those attempts do not count.
 
 use async_trait::async_trait;
-use hourhand_core::job::ConcurrencyKey;
+use hourhand_core::job::{ConcurrencyKey, Mark};
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
@@ -508,7 +508,7 @@ fn postpone_behind_earlier_jobs(
         return Ok(false);
     }
 
-    // The runner cancels such a job instead of retrying it.
+    let earlier_jobs = holder.earlier_jobs(tx)?;
     let is_superseded = |earlier: &JobWithoutPayload| {
         let has_used_attempt = earlier
             .row
@@ -517,9 +517,16 @@ fn postpone_behind_earlier_jobs(
             .is_some_and(|past| past.attempt > 0);
         let waits_for_retry =
             earlier.row.is_waiting() && has_used_attempt && earlier.has_started(tx);
-        waits_for_retry && holder.job.supersedes(&earlier.job)
+        let is_out_of_reach = earlier.row.due_ms() > tx.now_ms + look_ahead_ms;
+        waits_for_retry && is_out_of_reach && holder.job.supersedes(&earlier.job)
     };
-    if holder.earlier_jobs(tx)?.iter().all(is_superseded) {
+    if earlier_jobs.iter().all(is_superseded) {
+        // A runner cancels them instead of retrying them.
+        for earlier in earlier_jobs {
+            let mut past = earlier.row.past_or_new();
+            past.marks.set(Mark::Superseded, true);
+            past.save(tx, earlier.row.record)?;
+        }
         return Ok(false);
     }
 

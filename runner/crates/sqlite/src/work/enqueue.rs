@@ -9,7 +9,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
 use hourhand_store::work::outbox_rows::IdCollisionRule;
-use hourhand_store::work::repeats::conflict_job;
+use hourhand_store::work::stand_ins::stand_in_for;
 use hourhand_store::{
     EnqueueDisposition, EnqueueJobs, EnqueueReply, JobRef, Lane, Settlement, StoreError,
 };
@@ -84,7 +84,7 @@ pub(crate) fn enqueue_children(
     for (index, child) in children.iter().enumerate() {
         let reply = enqueuer.enqueue(index, child)?;
         if reply.disposition == EnqueueDisposition::Conflict {
-            enqueuer.enqueue(index, &conflict_job(child, &reply.id))?;
+            enqueuer.enqueue(index, &stand_in_for(child, &reply.id, tx.now_ms))?;
         }
 
         if matches!(
@@ -249,11 +249,11 @@ impl<'a> JobEnqueuer<'a> {
         due_ms: u64,
         is_row: bool,
     ) -> Result<EnqueueReply, StoreError> {
+        let holder = owner.to_holder(self.tx)?;
         let answer = if is_row {
-            let holder = owner.to_holder(self.tx)?;
-            holder.answer_to_row(job, self.tx.now_ms, owner.cancel_asked_ms())
+            holder.answer_to_row(job, self.tx.now_ms, owner.cancelled_directly_ms())
         } else {
-            owner.to_holder(self.tx)?.answer(job, self.tx.now_ms)
+            holder.answer(job, self.tx.now_ms)
         };
 
         let is_lasting_name = matches!(
@@ -315,7 +315,7 @@ impl<'a> JobEnqueuer<'a> {
             return Ok(reply);
         }
 
-        let is_kept = is_same_kind && job.on_conflict.drops_repeats();
+        let is_kept = is_same_kind && job.conflict_rule() == OnConflict::Keep;
         let disposition = if is_kept {
             EnqueueDisposition::Kept
         } else {
@@ -360,10 +360,7 @@ impl<'a> JobEnqueuer<'a> {
             .collect();
         if !records.is_empty() {
             set(&mut job.meta, META_FOLLOWS, records.join(" "));
-            if matches!(
-                job.on_conflict,
-                OnConflict::Replace | OnConflict::Reschedule
-            ) {
+            if job.on_conflict.changes_holder() {
                 set(&mut job.meta, META_SUPERSEDES, "1".to_owned());
             }
         }
@@ -446,13 +443,12 @@ impl<'a> JobEnqueuer<'a> {
             return Ok(true);
         }
 
-        let replaces_or_reschedules = matches!(
-            job.on_conflict,
-            OnConflict::Replace | OnConflict::Reschedule
-        );
+        let replaces_or_reschedules = job.on_conflict.changes_holder();
         let is_in_use = owner.reserved_until_ms().is_none();
         if is_in_use {
-            return Ok(replaces_or_reschedules && waits_for_its_cancel(owner));
+            // No caller can repeat the enqueue of a follow-up job once the prefetched job has started.
+            let is_nearly_free = self.parent_record.is_some() && owner.is_about_to_free_id(self.tx);
+            return Ok(replaces_or_reschedules && (is_nearly_free || waits_for_its_cancel(owner)));
         }
 
         if replaces_or_reschedules {

@@ -3,7 +3,6 @@
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
-use crate::tables::rows::LeaseRow;
 use async_trait::async_trait;
 use hourhand_core::job::{DueTime, JobState, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
@@ -28,6 +27,7 @@ use crate::operate::change::change_one;
 use crate::operate::ids::find_record;
 use crate::records::state::{StateBucketWriter, load_state_entry};
 use crate::tables::holders::JobWithoutPayload;
+use crate::tables::rows::LeaseRow;
 
 #[async_trait]
 impl ApplyOutboxRows for SqliteStore {

@@ -1,7 +1,7 @@
 //! An operator's edit of a job.
 
 use bytes::Bytes;
-use hourhand_core::job::PAYLOAD_BYTES_MAX;
+use hourhand_core::job::{PAYLOAD_BYTES_MAX, Priority};
 
 use crate::StoreError;
 
@@ -13,6 +13,8 @@ pub const EDITED: &str = "edited";
 pub struct JobAmendment {
     /// `None` keeps the payload.
     pub payload: Option<Bytes>,
+    /// `None` keeps the priority.
+    pub priority: Option<Priority>,
     /// Pairs that replace those with their keys. They must not change the job's key, batch or id.
     pub meta: Vec<(String, String)>,
     /// Whether the same step makes the change [`JobChange::Requeue`](crate::JobChange::Requeue), unless

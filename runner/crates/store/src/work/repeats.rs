@@ -4,8 +4,8 @@
 
 use std::fmt;
 
-use hourhand_core::job::{DueTime, JobMarks, JobState, Mark, NewJob, OnConflict, facts};
-use hourhand_core::names::{JobId, Name};
+use hourhand_core::job::{JobMarks, JobState, Mark, NewJob};
+use hourhand_core::names::Name;
 
 use crate::EnqueueDisposition;
 
@@ -104,12 +104,12 @@ impl IdHolder {
     }
 
     /// The answer to the job of an outbox row. Rows are applied in their order, so a row's age counts only against a cancel that
-    /// came in another way, at `cancel_asked_ms`.
+    /// came in another way, at `cancelled_directly_ms`.
     pub fn answer_to_row(
         &self,
         job: &NewJob,
         now_ms: u64,
-        cancel_asked_ms: u64,
+        cancelled_directly_ms: u64,
     ) -> EnqueueDisposition {
         let (inserted_ms, _) = job.times(now_ms);
         let without_age = NewJob {
@@ -118,7 +118,7 @@ impl IdHolder {
         };
 
         match self.answer(&without_age, now_ms) {
-            EnqueueDisposition::Created if inserted_ms < cancel_asked_ms => {
+            EnqueueDisposition::Created if inserted_ms < cancelled_directly_ms => {
                 EnqueueDisposition::Conflict
             }
             answer => answer,
@@ -126,27 +126,7 @@ impl IdHolder {
     }
 }
 
-/// The job that stands in for a follow-up job with a conflict. A runner makes it a dead letter, which an operator can retry. Its id
-/// follows from the job, so the same conflict is reported once. lua/includes/follow_ups.lua has the same rule.
-pub fn conflict_job(job: &NewJob, wanted_id: &JobId) -> NewJob {
-    let content = [wanted_id.as_str().as_bytes(), b" ", &job.payload].concat();
-    let id = format!("conflict-{}", digest(&job.kind, Some(&content)));
-
-    let mut stand_in = NewJob {
-        id: Some(JobId::new(&id).expect("it is short and plain")),
-        due: DueTime::NOW,
-        on_conflict: OnConflict::Keep,
-        ..job.clone()
-    };
-    facts::set(
-        &mut stand_in.meta,
-        facts::META_CONFLICT,
-        wanted_id.to_string(),
-    );
-    stand_in
-}
-
-fn digest(kind: &Name, payload: Option<&[u8]>) -> String {
+pub(super) fn digest(kind: &Name, payload: Option<&[u8]>) -> String {
     let mut hash = sha1_smol::Sha1::from(kind.as_str());
     if let Some(payload) = payload {
         hash.update(b" ");

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 
 use crate::{EnqueueReply, Settlement};
 
-/// How many skipped jobs a message names. Keep in sync with lua/work/commit.lua.
+/// How many skipped jobs a message names. Keep in sync with lua/includes/commit_jobs.lua.
 const NAMED_JOBS_MAX: usize = 5;
 
 /// Limits the log lines: a handler may enqueue existing ids thousands of times, on purpose.
 static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
 
 /// The message for the history of the completed job; empty if no job was skipped. Keep in sync with
-/// lua/work/commit.lua.
+/// lua/includes/commit_jobs.lua.
 pub fn text(skipped: &[(Name, EnqueueReply)]) -> String {
     if skipped.is_empty() {
         return String::new();

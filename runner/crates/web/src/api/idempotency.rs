@@ -4,7 +4,7 @@
 //! Each job also stores hashes of the key and of the jobs: they tell a repeat from another request
 //! with the same key.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use hourhand_client::{ANSWER_WITHIN, AcceptedJob};
@@ -208,9 +208,18 @@ impl IdempotentEnqueueHashes {
         Ok(Some(hashes))
     }
 
-    /// Stores the request's hashes in one of its jobs.
-    pub(super) fn attach_hashes(&self, job: &mut NewJob) {
-        facts::set_request(job, &format!("{}.{}", self.key_hash, self.jobs_hash));
+    /// Stores the request's hashes in its jobs. The store answers `kept` to a job that finds its own hashes, so a job whose id
+    /// an earlier one of the request has gets none, unless it changes that one.
+    pub(super) fn attach_hashes(&self, jobs: &mut [NewJob]) {
+        let hashes = format!("{}.{}", self.key_hash, self.jobs_hash);
+        let mut seen = HashSet::new();
+
+        for job in jobs {
+            let is_first = seen.insert((job.queue.clone(), job.id.clone()));
+            if is_first || job.on_conflict.changes_holder() {
+                facts::set_request(job, &hashes);
+            }
+        }
     }
 
     /// Refuses a key that is known with other jobs, before anything is enqueued.

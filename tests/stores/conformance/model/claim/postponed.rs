@@ -17,27 +17,28 @@ impl StoreModel {
     ) -> Result<Vec<JobKey>> {
         let now_ms = claimed.now_us / 1_000;
         let leased: Vec<JobKey> = claimed.jobs.iter().map(|job| self.key_of(job)).collect();
-        let must_wait = |job: &ModelJob, leased: &[JobKey]| {
-            let is_superseded = |earlier: &ModelJob| {
-                let waits_for_retry =
-                    earlier.is_waiting() && earlier.attempt > 0 && earlier.has_run;
-                waits_for_retry && job.job.supersedes(&earlier.job)
-            };
-            let is_open = |key: &JobKey| {
-                let earlier = &self.jobs[key];
-                earlier.is_open(now_ms) && !is_superseded(earlier) || leased.contains(key)
-            };
+        // A debounce supersedes such a job, unless that is due soon.
+        let may_supersede = |job: &ModelJob, earlier: &ModelJob| {
+            let waits_for_retry = earlier.is_waiting() && earlier.attempt > 0 && earlier.has_run;
+            waits_for_retry && job.job.supersedes(&earlier.job)
+        };
+        let must_wait = |job: &ModelJob, is_in_the_way: &dyn Fn(&JobKey) -> bool| {
             !job.has_ordering_key()
                 && !job.has_run
                 && !job.has_expired(now_ms)
-                && self.earlier_jobs(job).iter().any(is_open)
+                && self.earlier_jobs(job).iter().any(is_in_the_way)
         };
 
         let mut postponed = Vec::new();
         for (key, job) in &self.jobs {
+            let is_open = |earlier: &JobKey| self.jobs[earlier].is_open(now_ms);
             if leased.contains(key) {
+                let is_in_the_way = |earlier: &JobKey| {
+                    is_open(earlier)
+                        && (leased.contains(earlier) || !may_supersede(job, &self.jobs[earlier]))
+                };
                 ensure!(
-                    !must_wait(job, &[]),
+                    !must_wait(job, &is_in_the_way),
                     "{key:?} overtakes one of {:?}",
                     job.follows
                 );
@@ -45,7 +46,7 @@ impl StoreModel {
             {
                 // An expired job that this claim leases may count as open, or not.
                 ensure!(
-                    must_wait(job, &leased),
+                    must_wait(job, &|earlier| is_open(earlier) || leased.contains(earlier)),
                     "{key:?} is postponed without a reason"
                 );
                 postponed.push(key.clone());

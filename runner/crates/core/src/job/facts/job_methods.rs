@@ -91,17 +91,14 @@ impl Job {
             .is_some_and(|prefix| self.id.as_str().starts_with(prefix))
     }
 
-    /// Whether a debounce can make its retries needless: it frees its id by starting. A workflow goes on, because it is half done.
-    pub fn can_be_superseded(&self) -> bool {
-        self.facts().id_until() == Some(IdReservation::Started)
-            && value(&self.meta, META_STEPPED).is_none()
-    }
-
-    /// Whether it takes the place of the retries of an earlier job of its id. lua/includes/claim/postponing.lua has the same rule.
+    /// Whether it is a debounce that takes the place of the retries of an earlier job of its id. A workflow goes on, because it is
+    /// half done. lua/includes/claim/postponing.lua has the same rule.
     pub fn supersedes(&self, earlier: &Self) -> bool {
-        value(&self.meta, META_SUPERSEDES).is_some()
-            && self.kind == earlier.kind
-            && earlier.can_be_superseded()
+        let is_debounce = value(&self.meta, META_SUPERSEDES).is_some();
+        let frees_id_at_start = earlier.facts().id_until() == Some(IdReservation::Started);
+        let has_steps = value(&earlier.meta, META_STEPPED).is_some();
+
+        is_debounce && self.kind == earlier.kind && frees_id_at_start && !has_steps
     }
 
     /// Whether a command waits for its end.
@@ -128,6 +125,14 @@ impl Job {
 }
 
 impl JobView {
+    /// Its attempts, and their limit behind `separator`. The handler's limit is unknown before the first attempt.
+    pub fn attempts_text(&self, separator: &str) -> String {
+        if self.job.max_attempts.is_none() && self.started_us.is_none() && self.attempt == 0 {
+            return "0".to_owned();
+        }
+        format!("{}{separator}{}", self.attempt, self.max_attempts)
+    }
+
     /// How many warnings the log of its completed attempt has.
     pub fn warnings(&self) -> u64 {
         let last_event = self.history.last();

@@ -111,6 +111,36 @@ fn an_event_without_an_id_is_a_repeat_only_if_its_value_is_equal() {
 }
 
 #[test]
+fn a_completed_run_tells_a_repeat_from_a_further_event() {
+    let mut run = SimulatedRun::default();
+    for value in ["null", "2"] {
+        run.send("paid", value);
+        run.read("paid");
+    }
+    let summary = crate::steps::stored::summarize_steps(&run.steps);
+    run.steps = serde_json::from_str(&summary).unwrap();
+    run.has_ended = true;
+
+    let results = ["null", "2", "3"].map(|value| run.send("paid", value));
+    assert_eq!(results, [Repeat, Repeat, TooLate]);
+}
+
+#[test]
+fn a_hand_over_forgets_all_events_without_ids() {
+    let mut run = SimulatedRun::default();
+    for event in [("power", "0"), ("power", "1"), ("power@#1", "2")] {
+        run.send(event.0, event.1);
+        run.read("power");
+    }
+    run.inbox = run.inbox.handed_over(&run.steps);
+    run.steps.clear();
+
+    assert_eq!(run.send("power", "0"), Delivered);
+    assert_eq!(run.send("power", "1"), Delivered);
+    assert_eq!(run.send("power@#1", "2"), Repeat);
+}
+
+#[test]
 fn a_wait_for_several_names_takes_the_oldest_event() {
     let mut run = SimulatedRun::default();
     run.send("other", "0");

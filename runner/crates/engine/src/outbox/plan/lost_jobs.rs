@@ -184,10 +184,7 @@ impl<'a> JobsMaybeRunBeforeDataLoss<'a> {
         let is_before_loss = request.due_ms(DueTime::NOW) <= self.lost_ms;
         let may_have_been_applied =
             !request.is_new() || (is_before_loss && !self.renewed_queues.contains(&job.queue));
-        let keeps_holder = !matches!(
-            job.on_conflict,
-            OnConflict::Replace | OnConflict::Reschedule
-        );
+        let keeps_holder = !job.on_conflict.changes_holder();
 
         let lost = match holder {
             Some(holder) if keeps_holder => holder,

@@ -1,6 +1,6 @@
 //! Whether a job in the store is newer than a row. However late the row is sent, it doesn't undo what came after it.
 
-use hourhand_core::job::{DueTime, JobView, Mark, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, JobView, Mark, NewJob};
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 
 use super::OutboxPlanContext;
@@ -57,10 +57,7 @@ fn would_change_unstarted(
     job: &NewJob,
     now_ms: u64,
 ) -> bool {
-    let changes_holder = matches!(
-        job.on_conflict,
-        OnConflict::Replace | OnConflict::Reschedule
-    );
+    let changes_holder = job.on_conflict.changes_holder();
     let had_own_job = request.send_state.first_result() == Some(OutboxRowResult::Created);
     let start_by_ms = holder.job.start_by_ms(holder.due_ms, true);
     let is_to_start = holder.started_us.is_none()

@@ -390,6 +390,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
             let payload = Some(restore_line_ends(text, &view.job.payload).into());
             let edit = JobAmendment {
                 payload,
+                priority: None,
                 meta: Vec::new(),
                 requeue: action == "edit",
             };

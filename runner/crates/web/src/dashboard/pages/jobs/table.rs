@@ -118,7 +118,7 @@ fn job_row(caller: &ApiCaller, view: &JobView, may_change: bool, now_ms: u64) ->
                 }
             }
             td.n { @if let Some(us) = last_attempt_duration_us(view, now_ms) { (format_micros(us)) } }
-            td.n data-label="attempts" { (view.attempt) " of " (view.max_attempts) }
+            td.n data-label="attempts" { (view.attempts_text(" of ")) }
         }
     }
 }
