@@ -43,7 +43,7 @@ local function enqueue_contested(contested, lanes_by_name)
   end
   if disposition == 'conflict' then
     local id = 'conflict-' .. repeats.digest_of(kind, wanted.id .. ' ' .. payload)
-    local asked = digits(contested.due) .. ' ' .. contested.on_conflict .. ' ' .. wanted.id
+    local asked = digits(contested.due) .. ' ' .. wanted.id
     enqueue(id, options_with(wanted.options, 'hourhand.conflict', asked), wanted.enqueued, 'replace')
   end
   return disposition, state

@@ -77,6 +77,10 @@ local function settle(item, lease, past)
   end
   local is_cancelled, was_dying = is_cancel_requested(lease, recall, past), past.marks.dying
   marks_apply(past.marks, item.marks)
+  if op == 'd' and past.marks.dying and not was_dying then
+    -- Its limit was lowered, so it had no attempt left when it was claimed.
+    past.attempt = attempts_made
+  end
   if item.event ~= '' then
     past_event(past, stored_event(past.attempt, item.event))
   end

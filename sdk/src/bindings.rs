@@ -1486,7 +1486,7 @@ pub mod hourhand {
         pub kind: _rt::String,
         /// Where it waits; the kind's own name when none.
         pub queue: ::core::option::Option<_rt::String>,
-        /// Chosen, or made by the host. A job that has the id already is kept as it is.
+        /// Chosen, or made by the host. If another job has the id, the rules of any enqueue apply.
         pub id: ::core::option::Option<_rt::String>,
         pub priority: Priority,
         pub due: Due,

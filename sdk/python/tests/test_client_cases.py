@@ -110,7 +110,9 @@ def test_a_call_ends_as_its_answers_demand(case):
     assert len(server.seen) == case.get("tries", len(server.seen))
     if last := case.get("last_target"):
         assert server.seen[-1].target.partition("&wait=")[0] == last
-    for seen in server.seen:
+    for index, seen in enumerate(server.seen):
+        if case["call"].startswith("enqueue"):
+            assert ("Hourhand-Age" in seen.headers) == (index > 0)
         assert seen.headers["Authorization"] == "Bearer secret" and seen.body == server.seen[0].body
         if request := case.get("request"):
             assert (seen.method, re.sub(r"[?&]wait=\w+", "", seen.target)) == (request["method"], request["target"])

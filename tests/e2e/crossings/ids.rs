@@ -140,7 +140,7 @@ fn a_follow_up_job_with_a_conflict_is_a_dead_letter_until_its_id_is_free(on: Sto
     here.ok(&["job", "delete", "order"]);
     here.ok(&["job", "retry", stand_in]);
     here.job_in(stand_in, "cancelled");
-    assert_eq!(here.job_in("order", "scheduled")["payload"], "new");
+    assert_eq!(here.job_in("order", "scheduled")["payload"], r#""new""#);
 }
 
 fn a_lowered_limit_of_attempts_applies_to_a_waiting_retry(on: StoreKind) {
@@ -151,7 +151,7 @@ fn a_lowered_limit_of_attempts_applies_to_a_waiting_retry(on: StoreKind) {
     awaits_retry(&here, "once");
     runner.stop();
 
-    here.manifest("c", "attempts = 1\n");
+    here.manifest("c", "[retry]\nattempts = 1\n");
     here.ok(&["job", "reschedule", "once", "--delay", "0s"]);
     let _runner = here.runner(&[]);
     assert_eq!(here.job_in("once", "dead")["attempt"], 1);

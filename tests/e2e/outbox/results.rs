@@ -28,7 +28,7 @@ fn each_row_records_its_result() {
             (enqueue(order("a")), "created"),
             (reschedule("a", "2h"), "rescheduled"),
             (cancel("a"), "cancelled"),
-            (enqueue(order("a")), "kept"),
+            (enqueue(with(order("a"), "on_conflict", "keep")), "kept"),
             (cancel("none"), "not_found"),
             (cancel("done"), "too_late"),
             (

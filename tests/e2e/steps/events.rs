@@ -11,7 +11,7 @@ use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     events_with_ids_are_read_once_in_order_on_two_runners
-    a_dropped_repeat_is_a_warning_on_the_run
+    an_event_without_an_id_is_a_repeat_only_with_an_equal_payload
     a_replace_before_the_start_keeps_the_events
     a_hand_over_passes_on_the_id_and_the_unread_events
 }
@@ -55,10 +55,10 @@ fn events_with_ids_are_read_once_in_order_on_two_runners(store: StoreKind) {
     sagas.assert_nothing_stays();
 }
 
-fn a_dropped_repeat_is_a_warning_on_the_run(store: StoreKind) {
+fn an_event_without_an_id_is_a_repeat_only_with_an_equal_payload(store: StoreKind) {
     let sagas = Sagas::new(store);
     sagas.enqueue(&[
-        saga("run", json!([{"wait": "status"}, {"wait": "end"}])),
+        saga("run", json!([{"wait": "status"}, {"wait": "status"}])),
         event("run", "status", "failed"),
         event("run", "status", "paid"),
     ]);
@@ -67,20 +67,13 @@ fn a_dropped_repeat_is_a_warning_on_the_run(store: StoreKind) {
     assert!(!String::from_utf8_lossy(&report).contains("double-id"));
 
     let _runner = sagas.here.runner(&[]);
-    sagas.parked("run", 2);
+    assert_eq!(sagas.result("run"), json!(["failed", "paid"]));
 
-    assert_eq!(sagas.result("run@status"), "repeat");
-    assert_eq!(sagas.here.job("run")["warnings"], 1);
-    assert!(
-        sagas
-            .here
-            .ok(&["job", "show", "run"])
-            .contains("another payload")
-    );
-
-    sagas.enqueue(&[event("run", "end", 1)]);
-    assert_eq!(sagas.result("run"), json!(["failed", 1]));
-    assert_eq!(sagas.here.job("run")["warnings"], 1);
+    let results = ["failed", "paid", "refunded"].map(|status| {
+        sagas.enqueue(&[event("run", "status", status)]);
+        sagas.result("run@status")
+    });
+    assert_eq!(results, ["repeat", "repeat", "too_late"]);
 }
 
 fn a_replace_before_the_start_keeps_the_events(store: StoreKind) {

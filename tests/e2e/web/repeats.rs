@@ -163,6 +163,14 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
             ["conflict", result, "conflict"]
         );
     }
+    let job = json!({"kind": "a", "id": "pair", "delay": "1h"});
+    let pair = json!([job, job]).to_string();
+    post(&one, "pair", &pair, 200);
+    here.ok(&["job", "cancel", "pair"]);
+    assert_eq!(
+        item_values(&post(&two, "pair", &pair, 200), "result"),
+        ["kept", "kept"]
+    );
     let unkept = rejects("unkept", "gone").to_string();
     post(&local, "unkept", &unkept, 201);
     eventually("the record is gone", || {

@@ -38,8 +38,8 @@ async fn end_stand_in(executor: &JobExecutor, job: &ActiveJob, mut wanted: NewJo
     let dead = Outcome::Dead {
         reason: FailureReason::Permanent,
         message: format!(
-            "a handler enqueued this job as {id:?}, but another job has that id: delete that job and retry this one, or delete \
-             this one. To avoid this, give such jobs another id or on_conflict"
+            "a handler enqueued this job as {id:?}, but another job has that id. To run it, free the id with `hourhand job \
+             delete` (twice for a finished job), and retry this one. To avoid this, give such jobs another id or on_conflict"
         ),
     };
     if job.marks.is_untouched() {
@@ -66,7 +66,7 @@ async fn end_stand_in(executor: &JobExecutor, job: &ActiveJob, mut wanted: NewJo
 
     let message = match result {
         EnqueueDisposition::Conflict => return executor.settlement_without_run(job, dead),
-        EnqueueDisposition::Kept => format!("its retry has found the same job as {id:?}"),
+        EnqueueDisposition::Kept => format!("its retry has kept the job {id:?}"),
         _ => format!("its retry has enqueued it as {id:?}"),
     };
     let outcome = Outcome::NotStarted {

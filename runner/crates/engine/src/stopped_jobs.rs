@@ -108,7 +108,9 @@ fn find_stop_cause(executor: &JobExecutor, job: &ActiveJob) -> Option<JobStopCau
     if job.marks.has(Mark::Dying) || job.attempt > job.max_attempts {
         return Some(JobStopCause::Dying);
     }
-    if job.marks.is_untouched() && bypasses_key_limits(&executor.served, &job.job) {
+    // An event has an ordering key too, but runs no handler.
+    let is_new_job = job.marks.is_untouched() && job.job.event().is_none();
+    if is_new_job && bypasses_key_limits(&executor.served, &job.job) {
         return Some(JobStopCause::TwoKeys);
     }
 

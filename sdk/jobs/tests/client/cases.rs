@@ -148,7 +148,11 @@ async fn check_call(case: Value) {
     if let Some(target) = case.get("last_target") {
         assert_eq!(*target, requests.last().unwrap().target);
     }
-    for request in &requests {
+    let is_enqueue = case["call"].as_str().unwrap().starts_with("enqueue");
+    for (index, request) in requests.iter().enumerate() {
+        if is_enqueue {
+            assert_eq!(request.head.contains("hourhand-age: "), index > 0);
+        }
         assert!(request.head.contains("authorization: Bearer secret\r\n"));
         assert_eq!(request.json, requests[0].json);
         if let Some(expected) = case.get("request") {

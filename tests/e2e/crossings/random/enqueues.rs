@@ -77,7 +77,7 @@ impl World {
             }
             _ => {}
         }
-        let job = Job {
+        let mut job = Job {
             id: name.clone(),
             name,
             listed_as: None,
@@ -103,6 +103,9 @@ impl World {
             follows: Vec::new(),
             may_be_gone: false,
         };
+        if matches!(job.key, Key::Ordering(_)) {
+            job.order_by(job.key.clone());
+        }
         let text = line_of(&job);
         (job, text)
     }
@@ -201,10 +204,9 @@ impl World {
         let mut drawn: Vec<Drawn> = (0..16).map(|_| self.draw_job("", 0)).collect();
         if self.rng.percent(70) {
             for (job, text) in &mut drawn {
-                (job.queue, job.key, job.gets_key) =
-                    (self.queues[0], Key::Ordering("o0".to_owned()), false);
-                text["queue"] = json!(job.queue);
-                (text["ordering_key"], text["limit_key"]) = (json!("o0"), Value::Null);
+                job.queue = self.queues[0];
+                job.order_by(Key::Ordering("o0".to_owned()));
+                *text = line_of(job);
             }
         }
         self.write(&drawn);

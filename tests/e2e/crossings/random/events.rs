@@ -83,6 +83,13 @@ impl World {
         };
         let holder = self.book.jobs.iter().position(is_holder);
         self.follow(&mut job);
+        let holder_key = holder.map(|n| self.book.jobs[n].key.clone());
+        if let Some(key @ Key::Ordering(_)) = holder_key
+            && (job.key == Key::None || job.gets_key)
+        {
+            // A replaced job keeps its ordering key.
+            job.order_by(key);
+        }
         let mut text = line_of(&job);
         // The other rules would supersede the job that it is to follow.
         let rule = if holder.is_none() && !job.follows.is_empty() {
@@ -137,12 +144,9 @@ impl World {
             Key::Ordering(format!("r{}", self.book.step)),
         );
         let drawn = ["waits fails", "", ""].map(|does| {
-            let job = Job {
-                queue,
-                key: key.clone(),
-                gets_key: false,
-                ..self.draw_job(does, 0).0
-            };
+            let (mut job, _) = self.draw_job(does, 0);
+            job.queue = queue;
+            job.order_by(key.clone());
             let text = line_of(&job);
             (job, text)
         });

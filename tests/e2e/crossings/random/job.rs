@@ -143,6 +143,12 @@ impl Job {
         }
     }
 
+    /// Gives a new job an ordering key. With a customer, `from` would make it a dead letter.
+    pub fn order_by(&mut self, key: Key) {
+        (self.key, self.gets_key) = (key, false);
+        self.payload["customer"] = Value::Null;
+    }
+
     /// Gives a waiting job another due time. A due job that stays due keeps its place.
     pub fn move_to(&mut self, step: usize, delay_ms: u64) {
         if delay_ms > 0 || self.is_parked() {

@@ -10,11 +10,12 @@ const REST_OF_CORE: [&str; 3] = ["databases", "shared", "upkeep"];
 /// The modules that put a runner together.
 const ASSEMBLY: [&str; 3] = ["lib", "process", "wiring"];
 /// Each feature, with the other features that it imports.
-const FEATURES: [(&str, &[&str]); 7] = [
+const FEATURES: [(&str, &[&str]); 8] = [
     ("canaries", &[]),
     ("outbox", &[]),
     ("releases", &[]),
     ("schedules", &[]),
+    ("stand_ins", &[]),
     ("steps", &[]),
     ("stopped_jobs", &["steps"]),
     ("webhooks", &[]),

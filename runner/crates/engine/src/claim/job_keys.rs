@@ -101,7 +101,7 @@ pub(crate) fn bypasses_key_limits(served: &ServedHandlers, job: &Job) -> bool {
     let Some(ConcurrencyKey::Ordering(ordering_key)) = job.key() else {
         return false;
     };
-    let Some(handler) = served.handler(&job.kind).filter(|_| job.event().is_none()) else {
+    let Some(handler) = served.handler(&job.kind) else {
         return false;
     };
     let pointer = handler.fleet.key_from.as_deref();

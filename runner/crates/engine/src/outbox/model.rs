@@ -85,6 +85,15 @@ async fn a_cancel_ends_a_last_job_that_was_enqueued_twice_before_a_loss() {
     simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), 1_355_944_164).await;
 }
 
+/// In these stories, a crash undoes the refusal of a row. It makes its job at the second try, and a later row replaces that.
+#[tokio::test]
+async fn the_job_of_a_row_that_is_tried_again_can_be_replaced() {
+    let mut stores = RestorableTestStore::embedded().await;
+    for seed in [1_092_974_982, 2_718_315_001] {
+        simulate_seed(&mut stores, &TestOutboxDatabase::embedded(), seed).await;
+    }
+}
+
 /// In this story, a job that had ended before a loss of data is running again when a new row has its id.
 #[tokio::test]
 async fn a_new_row_does_not_merge_into_a_lost_job_that_is_running() {

@@ -296,7 +296,11 @@ impl SettlementWriter<'_> {
             Some(_) => lease.attempt,
             None => lease.attempt.saturating_sub(1),
         };
-        if matches!(outcome, Outcome::Cancelled | Outcome::NotStarted { .. }) {
+        // Nor has one whose limit was lowered, so that it had no attempt left.
+        let is_over_limit = matches!(outcome, Outcome::Dead { .. })
+            && past.marks.has(Mark::Dying)
+            && !job.has_mark(Mark::Dying);
+        if is_over_limit || matches!(outcome, Outcome::Cancelled | Outcome::NotStarted { .. }) {
             past.attempt = attempts_made;
         }
 

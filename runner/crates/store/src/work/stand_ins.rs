@@ -6,7 +6,6 @@
 use hourhand_core::job::facts::{self, META_CONFLICT, META_FOLLOWS, META_SUPERSEDES};
 use hourhand_core::job::{DueTime, Job, NewJob, OnConflict};
 use hourhand_core::names::JobId;
-use hourhand_core::words;
 
 use super::repeats::digest;
 
@@ -22,15 +21,15 @@ pub fn stand_in_for(job: &NewJob, wanted_id: &JobId, now_ms: u64) -> NewJob {
         on_conflict: OnConflict::Replace,
         ..job.clone()
     };
-    let wanted = format!("{due_ms} {} {wanted_id}", job.conflict_rule());
+    let wanted = format!("{due_ms} {wanted_id}");
     facts::set(&mut stand_in.meta, META_CONFLICT, wanted);
     stand_in
 }
 
-/// The follow-up job for which a job stands in. `None` for any other job.
+/// The follow-up job for which a job stands in. `None` for any other job. It has lost its `on_conflict`, because it must not replace a
+/// job that has come since.
 pub fn wanted_job(stand_in: &Job) -> Option<NewJob> {
-    let (due_ms, rest) = facts::value(&stand_in.meta, META_CONFLICT)?.split_once(' ')?;
-    let (on_conflict, id) = rest.split_once(' ')?;
+    let (due_ms, id) = facts::value(&stand_in.meta, META_CONFLICT)?.split_once(' ')?;
 
     let mut meta = stand_in.meta.clone();
     meta.retain(|(key, _)| ![META_CONFLICT, META_FOLLOWS, META_SUPERSEDES].contains(&key.as_str()));
@@ -48,7 +47,6 @@ pub fn wanted_job(stand_in: &Job) -> Option<NewJob> {
         meta,
         traceparent: stand_in.traceparent.clone(),
         source: stand_in.source.clone(),
-        on_conflict: words::named(&OnConflict::NAMED, OnConflict::as_str, on_conflict)
-            .unwrap_or_default(),
+        on_conflict: OnConflict::Unset,
     })
 }

@@ -4,7 +4,7 @@
 //! Each job also stores hashes of the key and of the jobs: they tell a repeat from another request
 //! with the same key.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use hourhand_client::{ANSWER_WITHIN, AcceptedJob};
@@ -208,16 +208,18 @@ impl IdempotentEnqueueHashes {
         Ok(Some(hashes))
     }
 
-    /// Stores the request's hashes in its jobs. The store answers `kept` to a job that finds its own hashes, so a job whose id
-    /// an earlier one of the request has gets none, unless it changes that one.
+    /// Stores the request's hashes in its jobs. The store answers `kept` to a job that finds its own hashes, so a job gets none
+    /// if it is in conflict with an earlier one of the request.
     pub(super) fn attach_hashes(&self, jobs: &mut [NewJob]) {
         let hashes = format!("{}.{}", self.key_hash, self.jobs_hash);
-        let mut seen = HashSet::new();
+        let mut first_by_id = HashMap::new();
 
-        for job in jobs {
-            let is_first = seen.insert((job.queue.clone(), job.id.clone()));
-            if is_first || job.on_conflict.changes_holder() {
-                facts::set_request(job, &hashes);
+        for index in 0..jobs.len() {
+            let job = &jobs[index];
+            let key = (job.queue.clone(), job.id.clone());
+            let first = *first_by_id.entry(key).or_insert(index);
+            if first == index || !is_in_conflict(job, &jobs[first]) {
+                facts::set_request(&mut jobs[index], &hashes);
             }
         }
     }
@@ -346,6 +348,16 @@ impl IdempotentEnqueueHashes {
         } else {
             IdempotencyMatch::OtherJobs
         }
+    }
+}
+
+/// Whether `job` gets a conflict after `first`, which has its id.
+fn is_in_conflict(job: &NewJob, first: &NewJob) -> bool {
+    match job.conflict_rule() {
+        _ if job.kind != first.kind => true,
+        OnConflict::Reject => true,
+        OnConflict::Unset => job.payload != first.payload,
+        OnConflict::Keep | OnConflict::Replace | OnConflict::Reschedule => false,
     }
 }
 

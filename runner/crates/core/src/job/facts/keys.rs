@@ -85,7 +85,7 @@ pub const META_STEPPED: &str = "hourhand.stepped_us";
 pub const META_INBOX: &str = "hourhand.inbox";
 /// For the child of a call, and for that call's events: the calling run, as JSON.
 pub const META_CALLER: &str = "hourhand.caller";
-/// Of the stand-in for a follow-up job whose id was taken: the due time, the `on_conflict` and the id of that job, with spaces between them.
+/// Of the stand-in for a follow-up job whose id was taken: the due time of that job, a space, and its id.
 pub const META_CONFLICT: &str = "hourhand.conflict";
 /// How a handler passes the `on_conflict` of a follow-up job to the runner. No job is stored with it.
 pub const META_ON_CONFLICT: &str = "hourhand.on_conflict";

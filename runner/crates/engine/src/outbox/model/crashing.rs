@@ -25,6 +25,8 @@ pub(super) struct CrashingStore<'a> {
     pub(super) calls_left: AtomicU64,
     /// The numbers of the rows that the store has refused.
     pub(super) refused: Mutex<Vec<i64>>,
+    /// The numbers of the rows that have made jobs, in order.
+    pub(super) made_jobs: Mutex<Vec<i64>>,
 }
 
 impl CrashingStore<'_> {
@@ -64,8 +66,13 @@ impl ApplyOutboxRows for CrashingStore<'_> {
         self.call_then_run_jobs(async {
             let replies = self.store.apply_rows(call).await?;
             for (command, reply) in call.rows.iter().zip(&replies) {
-                if matches!(reply, OutboxRowReply::Conflict(..)) {
-                    self.refused.lock().await.push(command.row.seq);
+                let seq = command.row.seq;
+                match reply {
+                    OutboxRowReply::Conflict(..) => self.refused.lock().await.push(seq),
+                    OutboxRowReply::Result(
+                        OutboxRowResult::Created | OutboxRowResult::Replaced,
+                    ) => self.made_jobs.lock().await.push(seq),
+                    _ => {}
                 }
             }
             Ok(replies)

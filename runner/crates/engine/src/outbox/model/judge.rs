@@ -36,6 +36,8 @@ pub(super) struct OutboxInvariantChecker {
     pub(super) rows: Vec<CheckedOutboxRow>,
     /// The number of rows at the last loss of data.
     rows_before_loss: usize,
+    /// The rows that have made jobs, in the store's order.
+    job_order: Vec<usize>,
 }
 
 impl OutboxInvariantChecker {
@@ -83,6 +85,15 @@ impl OutboxInvariantChecker {
         for seq in seqs {
             let row = &mut self.rows[*seq as usize - 1];
             row.is_out_of_order |= row.report.is_none();
+        }
+    }
+
+    /// `seqs` begin at 1. A row moves to the end if it makes its job again after a loss of data.
+    pub(super) fn record_made_jobs(&mut self, seqs: &[i64]) {
+        for seq in seqs {
+            let index = *seq as usize - 1;
+            self.job_order.retain(|other| *other != index);
+            self.job_order.push(index);
         }
     }
 
@@ -177,9 +188,7 @@ impl OutboxInvariantChecker {
                 continue;
             }
 
-            let next_job = self
-                .later_rows(index)
-                .find(|later| self.has_made_job(*later));
+            let next_job = self.next_job_row(index);
             if self.has_made_job(index)
                 && !next_job.is_some_and(|next| self.may_have_replaced(next))
                 && !written.contains(&index)
@@ -222,6 +231,18 @@ impl OutboxInvariantChecker {
             self.rows[*earlier].row.id == self.rows[index].row.id && self.has_made_job(*earlier)
         });
         holder.filter(|holder| !self.rows[*holder].is_out_of_order)
+    }
+
+    /// The row that has made the next job with the id of this one. An earlier row counts only if it was tried again.
+    fn next_job_row(&self, index: usize) -> Option<usize> {
+        let order = self.job_order.iter().copied();
+        let mut later_jobs = order.skip_while(|row| *row != index).skip(1);
+
+        later_jobs.find(|later| {
+            let has_same_id = self.rows[*later].row.id == self.rows[index].row.id;
+            let may_come_later = *later > index || self.rows[*later].is_out_of_order;
+            has_same_id && may_come_later && self.has_made_job(*later)
+        })
     }
 
     /// After a loss, a row with `replace` also replaces a job that had started, and had so freed its id.

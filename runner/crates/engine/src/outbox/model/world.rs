@@ -132,6 +132,7 @@ impl<'a> OutboxSimulation<'a> {
             worker: may_work.then_some(&self.worker),
             calls_left: AtomicU64::new(calls),
             refused: Mutex::default(),
+            made_jobs: Mutex::default(),
         };
 
         let mut locked_table = self.lock_table().await;
@@ -139,6 +140,8 @@ impl<'a> OutboxSimulation<'a> {
             .processor
             .send_batch(&store, &store_now, &mut locked_table, self.suspicion)
             .await;
+        self.checker.record_made_jobs(&store.made_jobs.lock().await);
+
         if result
             .as_ref()
             .is_ok_and(|summary| summary.counts.resent > 0)

@@ -164,12 +164,12 @@ pub(crate) async fn enqueue_as_caller(
         if let Some(scope) = &scope {
             scope.add_to(job).map_err(ApiError::bad_request)?;
         }
-        if is_awaited {
-            make_awaited(job)?;
-        }
     }
     if let Some(idempotent) = &idempotent {
         idempotent.attach_hashes(&mut jobs);
+    }
+    if is_awaited {
+        jobs.iter_mut().try_for_each(make_awaited)?;
     }
 
     let backend = api.store()?;
