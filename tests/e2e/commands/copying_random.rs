@@ -22,7 +22,7 @@ use self::rules::Hits;
 use hourhand_harness::seeds::seeds_or;
 
 /// The worlds of `make test-all`. Each rule decides something in them.
-const SEEDS: [u64; 4] = [6, 8, 16, 18];
+const SEEDS: [u64; 4] = [9, 11, 19, 21];
 const WORLDS_AT_ONCE: usize = 2;
 
 #[test]

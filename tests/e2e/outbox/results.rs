@@ -48,7 +48,7 @@ fn each_row_records_its_result() {
         .unzip();
         shop.send(&rows);
         shop.here.job_in("b", "completed");
-        runner.logs("kept: another job has this id");
+        runner.logs("kept: an earlier job has this id");
         let api = api.with_token(&shop.here, "prometheus", &["--role", "read"]);
         // The second is what a crash before the marks leaves.
         for (again, count) in [
