@@ -133,9 +133,13 @@ fn a_follow_up_job_with_a_conflict_is_a_dead_letter_until_its_id_is_free(on: Sto
     });
     let stand_in = letter["id"].as_str().expect("an id");
 
+    // Even an equal job doesn't count as its work.
+    enqueue(
+        &here,
+        r#"echo "new" --id order --delay 1h --on-conflict replace"#,
+    );
     here.ok(&["job", "retry", stand_in]);
     here.job_in(stand_in, "dead");
-    assert_eq!(here.job("order")["payload"], "old");
 
     here.ok(&["job", "delete", "order"]);
     here.ok(&["job", "retry", stand_in]);

@@ -64,14 +64,12 @@ async fn end_stand_in(executor: &JobExecutor, job: &ActiveJob, mut wanted: NewJo
         _ => return executor.retention.release(job),
     };
 
-    let message = match result {
-        EnqueueDisposition::Conflict => return executor.settlement_without_run(job, dead),
-        EnqueueDisposition::Kept => format!("its retry has kept the job {id:?}"),
-        _ => format!("its retry has enqueued it as {id:?}"),
-    };
-    let outcome = Outcome::NotStarted {
-        reason: FailureReason::Cancelled,
-        message,
+    let outcome = match result {
+        EnqueueDisposition::Conflict => dead,
+        _ => Outcome::NotStarted {
+            reason: FailureReason::Cancelled,
+            message: format!("its retry has enqueued it as {id:?}"),
+        },
     };
     executor.settlement_without_run(job, outcome)
 }

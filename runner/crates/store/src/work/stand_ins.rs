@@ -26,8 +26,8 @@ pub fn stand_in_for(job: &NewJob, wanted_id: &JobId, now_ms: u64) -> NewJob {
     stand_in
 }
 
-/// The follow-up job for which a job stands in. `None` for any other job. It has lost its `on_conflict`, because it must not replace a
-/// job that has come since.
+/// The follow-up job for which a job stands in. `None` for any other job. It needs a free id, because it must neither replace a job
+/// that has come since, nor be dropped as its repeat.
 pub fn wanted_job(stand_in: &Job) -> Option<NewJob> {
     let (due_ms, id) = facts::value(&stand_in.meta, META_CONFLICT)?.split_once(' ')?;
 
@@ -47,6 +47,6 @@ pub fn wanted_job(stand_in: &Job) -> Option<NewJob> {
         meta,
         traceparent: stand_in.traceparent.clone(),
         source: stand_in.source.clone(),
-        on_conflict: OnConflict::Unset,
+        on_conflict: OnConflict::Reject,
     })
 }

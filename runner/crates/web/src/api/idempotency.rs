@@ -212,15 +212,20 @@ impl IdempotentEnqueueHashes {
     /// if it is in conflict with an earlier one of the request.
     pub(super) fn attach_hashes(&self, jobs: &mut [NewJob]) {
         let hashes = format!("{}.{}", self.key_hash, self.jobs_hash);
-        let mut first_by_id = HashMap::new();
+        let mut holders = HashMap::new();
 
         for index in 0..jobs.len() {
             let job = &jobs[index];
             let key = (job.queue.clone(), job.id.clone());
-            let first = *first_by_id.entry(key).or_insert(index);
-            if first == index || !is_in_conflict(job, &jobs[first]) {
-                facts::set_request(&mut jobs[index], &hashes);
+            let holder = holders.entry(key).or_insert(index);
+            if *holder != index && is_in_conflict(job, &jobs[*holder]) {
+                continue;
             }
+
+            if job.on_conflict == OnConflict::Replace {
+                *holder = index;
+            }
+            facts::set_request(&mut jobs[index], &hashes);
         }
     }
 
@@ -351,12 +356,12 @@ impl IdempotentEnqueueHashes {
     }
 }
 
-/// Whether `job` gets a conflict after `first`, which has its id.
-fn is_in_conflict(job: &NewJob, first: &NewJob) -> bool {
+/// Whether `job` gets a conflict after `holder`, which has its id.
+fn is_in_conflict(job: &NewJob, holder: &NewJob) -> bool {
     match job.conflict_rule() {
-        _ if job.kind != first.kind => true,
+        _ if job.kind != holder.kind => true,
         OnConflict::Reject => true,
-        OnConflict::Unset => job.payload != first.payload,
+        OnConflict::Unset => job.payload != holder.payload,
         OnConflict::Keep | OnConflict::Replace | OnConflict::Reschedule => false,
     }
 }
