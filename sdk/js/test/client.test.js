@@ -69,7 +69,7 @@ describe("calls", { concurrency: 8 }, () => {
       if (tries !== undefined) assert.equal(seen.length, tries);
       if (last_target) assert.equal(seen.at(-1).url.replace(/&wait=\d+ms$/, ""), last_target);
       if (method.startsWith("enqueue")) {
-        seen.forEach(({ headers }, index) => assert.equal("hourhand-age" in headers, index > 0));
+        for (const [index, { headers }] of seen.entries()) assert.equal("hourhand-age" in headers, index > 0);
       }
       for (const { method, url, headers, body } of seen) {
         assert.deepEqual([headers.authorization, body], ["Bearer secret", seen[0].body]);

@@ -128,9 +128,13 @@ export const secret = handler("secret", (name: string, job) =>
 
 type Texts = "id" | "queue" | "tenant" | "id_until" | "ordering_key" | "limit_key" | "batch" | "after_batch";
 type Numbers = "delay_ms" | "at_ms" | "max_attempts" | "timeout_ms" | "id_until_ms" | "deadline_ms" | "deadline_at_ms";
-type NewJob = { kind: string; payload?: unknown; bytes?: number[]; priority?: Priority; on_conflict?: "replace" } & Partial<
-  Record<Texts, string> & Record<Numbers, number>
->;
+type NewJob = {
+  kind: string;
+  payload?: unknown;
+  bytes?: number[];
+  priority?: Priority;
+  on_conflict?: "replace";
+} & Partial<Record<Texts, string> & Record<Numbers, number>>;
 
 export const enqueue = handler("enqueue", (children: NewJob[], job) =>
   children.map((child) =>

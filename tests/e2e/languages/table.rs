@@ -169,7 +169,13 @@ fn comparable(mut run: Value) -> Value {
     run["log"] = run["log"].as_str().unwrap_or_default().lines().collect();
     for job in run["enqueued"].as_array_mut().into_iter().flatten() {
         job["payload"] = parsed(&job["payload"]);
+        // A fake host shows the rule as metadata.
+        let rule = job["meta"]["hourhand.on_conflict"].take();
+        if !rule.is_null() {
+            job["on_conflict"] = rule;
+        }
         let defaults = [
+            ("on_conflict", json!("keep")),
             ("queue", job["kind"].clone()),
             ("priority", json!("normal")),
             ("delay_ms", json!(0)),

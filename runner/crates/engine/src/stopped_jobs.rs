@@ -105,7 +105,8 @@ fn find_stop_cause(executor: &JobExecutor, job: &ActiveJob) -> Option<JobStopCau
         return Some(JobStopCause::Superseded);
     }
     // The limit may have been lowered since its last attempt.
-    if job.marks.has(Mark::Dying) || job.attempt > job.max_attempts {
+    let is_over_limit = job.attempt > job.max_attempts && !job.marks.has(Mark::ExtraAttempt);
+    if job.marks.has(Mark::Dying) || is_over_limit {
         return Some(JobStopCause::Dying);
     }
     // An event has an ordering key too, but runs no handler.

@@ -44,6 +44,8 @@ spelled! {
         Dying = "dying",
         /// A debounce with its id was claimed while it waited for a retry. It is cancelled unless it has a receipt.
         Superseded = "superseded",
+        /// Its last attempt has failed on a candidate, so the stable version gets one beyond the limit.
+        ExtraAttempt = "extra_attempt",
         /// It was cancelled because the job that has handed its id over was.
         CancelledAtHandOver = "cancelled_at_hand_over",
         /// `store copy` has cancelled it, because the other store no longer had it.

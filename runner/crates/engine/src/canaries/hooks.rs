@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use hourhand_core::job::Mark;
 use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::KindHandlerVersions;
 use hourhand_handlers::route::{HandlerVersionRoute, route_by_canary};
@@ -149,6 +150,8 @@ fn make_retryable_on_stable(attempt: &mut EndedAttempt<'_>) {
         message: format!("{message} (on a candidate: the stable version retries it)"),
         after_ms,
     };
-    let retry = &mut attempt.retry;
-    retry.max_attempts = retry.max_attempts.max(retry.number + 1);
+    if attempt.retry.number >= attempt.retry.max_attempts {
+        attempt.retry.max_attempts = attempt.retry.number + 1;
+        attempt.job.set_mark(Mark::ExtraAttempt, true);
+    }
 }
