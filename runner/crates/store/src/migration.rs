@@ -19,6 +19,7 @@ const MAY_HAVE_COMMITTED: &str = "; it may have committed";
 const MAY_HAVE_RUN: &str = "may have run: ";
 const ISOLATION_WAIT: &str = "waits for another job that may have crashed the receiver";
 const MISMATCH: &str = " (the code doesn't match the stored steps)";
+const ON_CANDIDATE: &str = " (on a candidate: the stable version retries it)";
 const CANCELLED_BY_COPY: &str = "by store copy";
 const CANCELLED_AT_HAND_OVER: &str = "its id was cancelled while the job before it ran";
 
@@ -160,6 +161,7 @@ fn mark_life(marks: &mut JobMarks, event: &Event) {
             );
         }
         "edited" => marks.set(Mark::CancelledByCopy, false),
+        "retry" => marks.set(Mark::ExtraAttempt, event.message.contains(ON_CANDIDATE)),
         "dead" => marks.set(Mark::DiedAt, event.at_us),
         "completed" => {
             marks.set(Mark::CompletedAt, event.at_us);

@@ -67,6 +67,7 @@ fn the_words_of_a_history_become_marks() {
     let mismatch = "R1|6|1|0|r|h|retry|permanent|x (the code doesn't match the stored steps)";
     let unanswered = "R1|5|1|0|r|h|snoozed||may have run: POST";
     let rejected = "R1|6|1|0|r|h|snoozed||POST: 429";
+    let on_candidate = "R1|5|1|0|r|h|retry|error|x (on a candidate: the stable version retries it)";
 
     for (crashes, events, expected) in [
         (0, &["E0|5|rescheduled|||"][..], "-"),
@@ -89,6 +90,7 @@ fn the_words_of_a_history_become_marks() {
             &[lost, completed, "E0|30|requeued|||"],
             "completed_us=21,ran,requeued_us=30,retried,started",
         ),
+        (0, &[on_candidate], "extra_attempt,ran,started,tried"),
         (0, &[failed, step, mismatch], "mismatches,ran,started"),
         (
             0,
