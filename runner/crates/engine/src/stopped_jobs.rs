@@ -213,6 +213,13 @@ async fn finish_without_new_work(
 
     let Some(FinalReport { mut report, source }) = finished else {
         let settlement = cause.settlement(executor, job).await;
+        if cause != JobStopCause::Dying {
+            return AttemptSettlement {
+                settlement,
+                step: None,
+            };
+        }
+
         let details =
             || build_attempt_details(executor, job, handler, started_at, started_boot_time);
         return let_step_catch(executor, job, handler, settlement, details).await;
@@ -287,8 +294,10 @@ async fn let_step_catch(
 ) -> AttemptSettlement {
     let has_failed =
         matches!(settlement.outcome, Outcome::Dead { reason, .. } if reason != FailureReason::Lost);
-    let was_checked = receipt_database(handler).is_some();
-    if !(handler.has_steps && has_failed && was_checked) {
+    let is_mismatch = job.marks.has(Mark::Mismatches);
+    let may_have_committed =
+        job.marks.has(Mark::Unconfirmed) && receipt_database(handler).is_none();
+    if !handler.has_steps || !has_failed || is_mismatch || may_have_committed {
         return AttemptSettlement {
             settlement,
             step: None,
