@@ -37,7 +37,9 @@ function repeats.answer(job, letter, is_being_cancelled, summary)
   end
 
   local is_after_end = job.accepted >= ended_ms
-  local is_surely_after_end = job.accepted >= math.min(ended_ms + TRANSIT_MS_MAX, NOW_MS)
+  -- The time of a follow-up job is the store's own, even if it comes from another shard.
+  local transit_ms = job.is_follow_up and 0 or TRANSIT_MS_MAX
+  local is_surely_after_end = job.accepted >= math.min(ended_ms + transit_ms, NOW_MS)
   local is_equal = digest == repeats.digest_of(job.lane.serves, job.payload) or digest == repeats.digest_of(job.lane.serves)
   if is_surely_after_end and letter == 'x' and started == '0' then
     return 'created'

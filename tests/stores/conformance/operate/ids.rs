@@ -269,7 +269,7 @@ pub async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
     let mut hand = ManualRunner::new(store, "s");
     let made = enqueue_one(store, &job("b")).await;
     enqueue(store, "x", Keep).await;
-    for retention in [KEEP, NO_RECORD, KEEP] {
+    for (retention, copies) in [(KEEP, 2), (NO_RECORD, 1), (NO_RECORD, 2), (KEEP, 1)] {
         for (kind, id) in [("a", &id("x")), ("b", &made)] {
             let claimed = hand.claim_one(kind).await;
             assert_eq!(claimed.job.id, *id);
@@ -279,7 +279,7 @@ pub async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
             };
             let ended = Settlement {
                 retention,
-                ..committing(&claimed, children(&[next.clone(), next]))
+                ..committing(&claimed, children(&vec![next; copies]))
             };
             assert_eq!(hand.settle_all(&[ended]).await, [SettleReply::Done]);
             assert_eq!(view(store, id).await.state, JobState::Ready);
