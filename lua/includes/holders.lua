@@ -113,7 +113,13 @@ local function follows(holder, ending)
   if not (holder and holder.rid) then
     return nil
   end
-  local rids, numbers = earlier_jobs(holder), {}
+
+  -- A holder of this call isn't stored yet, and the jobs that it follows may not be. Its own list is still right.
+  local inherited = meta_value(meta_in(holder.options), 'hourhand.follows')
+  local is_staged = inherited and redis.call('HEXISTS', KEY.jobs, holder.rid) == 0
+  local numbers = is_staged and { inherited } or {}
+
+  local rids = is_staged and {} or earlier_jobs(holder)
   rids[#rids + 1] = may_run(holder) and holder.rid or nil
   for _, rid in ipairs(rids) do
     numbers[#numbers + 1] = rid ~= ending and string.match(rid, '^0*(.*)') or nil

@@ -18,11 +18,11 @@ fn event(to: &str, payload: &'static str) -> NewJob {
     job.into_event(&id(to), "paid").expect("an event")
 }
 
-/// The payload of the event that has the id, and whether it follows another job.
-async fn holder(store: &dyn Store, to: &str) -> (Bytes, bool) {
+/// The payload of the event that has the id, and how many jobs it follows.
+async fn holder(store: &dyn Store, to: &str) -> (Bytes, usize) {
     let job = view(store, &id(&format!("{to}@paid"))).await.job;
     assert_eq!(job.event(), Some((to, "paid")));
-    (job.payload.clone(), job.follows().next().is_some())
+    (job.payload.clone(), job.follows().count())
 }
 
 /// Gives the ids of the events for `ended` and `waiting` to ordinary jobs.
@@ -55,9 +55,9 @@ fn events() -> Vec<NewJob> {
 }
 
 async fn assert_holders(store: &dyn Store) {
-    assert_eq!(holder(store, "ended").await, ("1".into(), false));
-    assert_eq!(holder(store, "waiting").await, ("1".into(), false));
-    assert_eq!(holder(store, "run").await, ("3".into(), true));
+    assert_eq!(holder(store, "ended").await, ("1".into(), 0));
+    assert_eq!(holder(store, "waiting").await, ("1".into(), 0));
+    assert_eq!(holder(store, "run").await, ("3".into(), 2));
 }
 
 pub async fn only_a_repeat_of_an_event_is_a_duplicate<B: Fixture>(fixture: B) {
