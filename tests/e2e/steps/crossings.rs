@@ -17,7 +17,7 @@ on_both_stores! {
     an_expired_run_keeps_its_id_and_may_still_return
     a_step_catches_a_failed_commit_once_it_is_known_to_have_no_receipt
     a_step_catches_its_failure_after_a_crash_and_without_its_grant
-    a_step_catches_its_failure_under_a_lowered_limit_but_not_the_refusal_of_its_job
+    a_step_catches_its_failure_under_a_lowered_limit_but_no_other
     event_reports_an_unknown_or_unreachable_run
     a_call_ends_without_its_last_job_and_refuses_a_deadlock
 }
@@ -243,30 +243,37 @@ fn a_step_catches_a_failed_commit_once_it_is_known_to_have_no_receipt(store: Sto
     assert_eq!(sagas.gates.arrivals("charge"), 1);
 }
 
-fn a_step_catches_its_failure_under_a_lowered_limit_but_not_the_refusal_of_its_job(
-    store: StoreKind,
-) {
+fn a_step_catches_its_failure_under_a_lowered_limit_but_no_other(store: StoreKind) {
     let sagas = Sagas::new(store);
     let here = &sagas.here;
     let undo = json!({"step": "refund", "value": "refunded"});
     let actions = json!([{"step": "charge", "value": "card", "fail": 9, "catch": [undo]}]);
     here.manifest("saga", "retry = { attempts = 3, base = '1h' }");
-    sagas.enqueue(&[saga("order", actions.clone())]);
+    let removed_step = json!({"step": "reserve", "fail": 9, "unless_env": "V2"});
+    sagas.enqueue(&[
+        saga("order", actions.clone()),
+        saga("changed", json!([removed_step, actions[0]])),
+    ]);
     let mut runner = here.runner(&[]);
-    eventually("an attempt has failed", || {
-        here.job("order")["error"].is_object().then_some(())
-    });
+    for id in ["order", "changed"] {
+        eventually("an attempt has failed", || {
+            here.job(id)["error"].is_object().then_some(())
+        });
+    }
     runner.stop();
 
     here.manifest(
         "saga",
-        "retry.attempts = 1\nfleet.key = { concurrency = 1, from = '/0/value' }",
+        "retry.attempts = 1\nallow.env.V2 = '1'\nfleet.key = { concurrency = 1, from = '/0/value' }",
     );
-    here.ok(&["job", "reschedule", "order", "--delay", "0s"]);
+    for id in ["order", "changed"] {
+        here.ok(&["job", "reschedule", id, "--delay", "0s"]);
+    }
     sagas.enqueue(&[with(saga("ordered", actions), "ordering_key", "k")]);
     let _runner = here.runner(&[]);
 
     assert_eq!(sagas.result("order")[1], "refunded");
+    assert!(sagas.failure("changed").contains("reserve"));
     assert!(sagas.failure("ordered").contains("[fleet.key]"));
 }
 

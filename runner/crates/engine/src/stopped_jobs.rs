@@ -292,12 +292,18 @@ async fn let_step_catch(
     mut settlement: Settlement,
     details: impl FnOnce() -> AttemptDetails,
 ) -> AttemptSettlement {
-    let has_failed =
-        matches!(settlement.outcome, Outcome::Dead { reason, .. } if reason != FailureReason::Lost);
-    let is_mismatch = job.marks.has(Mark::Mismatches);
+    let is_catchable = match settlement.outcome {
+        // A mismatch has this reason too.
+        Outcome::Dead {
+            reason: FailureReason::Permanent,
+            ..
+        } => !job.marks.has(Mark::Mismatches),
+        Outcome::Dead { reason, .. } => reason != FailureReason::Lost,
+        _ => false,
+    };
     let may_have_committed =
         job.marks.has(Mark::Unconfirmed) && receipt_database(handler).is_none();
-    if !handler.has_steps || !has_failed || is_mismatch || may_have_committed {
+    if !handler.has_steps || !is_catchable || may_have_committed {
         return AttemptSettlement {
             settlement,
             step: None,
@@ -312,13 +318,17 @@ async fn let_step_catch(
         return released(executor, job);
     }
 
-    let step = report.step.filter(|new| new.catches_failure);
-    if let (Some(new), Outcome::Dead { message, .. }) = (&step, &mut settlement.outcome) {
-        // The stored error begins with the step's title, which a caught one doesn't.
-        if let Some(error) = message.strip_prefix(&format!("{}: ", new.step)) {
+    let mut step = None;
+    if let Some(next) = report.step.filter(|next| next.catches_failure)
+        && let Outcome::Dead { message, .. } = &mut settlement.outcome
+    {
+        // The stored error begins with the title of the step that has failed. After a deploy, the next step may be another one.
+        let title = job.log.scrubber().redacted(&next.step.to_string());
+        if let Some(error) = message.strip_prefix(&format!("{title}: ")) {
             *message = error.to_owned();
+            settlement.run = Some(details());
+            step = Some(next);
         }
-        settlement.run = Some(details());
     }
     AttemptSettlement { settlement, step }
 }
