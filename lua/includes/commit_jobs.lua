@@ -103,13 +103,13 @@ local function enqueue_children(item, call, outbox, sequence)
     local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(class, id, ids[i]))
     local record = record_text(class.head, id, class.enqueued, class.delay, class.options, job.payload)
     local is_cancelled = item.is_cancelled and record_value(record, 'hourhand.parent') == field
-    local event_takes, event_follows = false, false
+    local event_takes, event_follows, is_event_refused = false, false, false
     if other and (taken[field] or ids[i]) then
-      event_takes, event_follows = event_takes_id(record, records[field] or redis.call('HGET', KEY.jobs, ids[i]))
+      event_takes, event_follows, is_event_refused = event_takes_id(record, records[field] or redis.call('HGET', KEY.jobs, ids[i]))
     end
 
     local is_blocked, is_skipped = other and not event_takes, false
-    if is_blocked and class.on_conflict == 'keep' then
+    if is_blocked and class.on_conflict == 'keep' and not is_event_refused then
       local kind = (taken[field] or stored(ids[i] or rid_in(class, id)) or class.place).kind
       is_skipped = string.gsub(kind, '%.%-$', '') == string.gsub(class.place.kind, '%.%-$', '')
         -- The call has no lane for a job with a generated id.

@@ -323,11 +323,13 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     elseif old and is_same_request(job, old) then
       return 'kept', job.id, old
     end
-    local event_takes, event_follows = event_takes_id_from(job, old)
+    local event_takes, event_follows, is_event_refused = event_takes_id_from(job, old)
     if event_takes and not event_follows then
       return create(job, field)
     elseif not old or event_takes or takes_id(job, old) then
       return create_successor(job, old, field)
+    elseif is_event_refused then
+      return 'conflict', job.id, old
     elseif job.on_conflict == '' then
       return decide_repeat(job, old, field)
     end

@@ -133,9 +133,11 @@ local function is_same_row(options, other)
   return row and row == meta_value(meta_in(other), 'hourhand.outbox_row')
 end
 
--- Whether a new event takes its id from another job, and whether it follows that job. Both are records, and a remembered id
--- has none. runner/crates/core/src/steps/event.rs has the same rule.
+-- Whether a new event takes its id from another job, whether it follows that job, and whether it is refused while that job
+-- has the id. Both are records, and a remembered id has none. runner/crates/core/src/steps/event.rs has the same rule.
 local function event_takes_id(record, holder)
+  local WAITING_EVENTS_MAX = 100
+
   local name, to = record_value(record, 'hourhand.event'), record_value(record, 'hourhand.to')
   if not (name and to) then
     return false
@@ -149,5 +151,9 @@ local function event_takes_id(record, holder)
 
   local has_other_address = holder_name ~= name or record_value(holder, 'hourhand.to') ~= to
   local is_further_event = holder_payload ~= payload and not record_value(record, 'hourhand.event_id')
+  local _, earlier_events = string.gsub(record_value(holder, 'hourhand.follows') or '', '%d+', '')
+  if is_further_event and not has_other_address and earlier_events + 1 >= WAITING_EVENTS_MAX then
+    return false, false, true
+  end
   return kind == holder_kind and (has_other_address or is_further_event), holder_name ~= nil
 end

@@ -120,6 +120,7 @@ macro_rules! conformance {
                 one_run_that_is_at_fault_keeps_no_other_from_completing;
             work::events:
                 only_a_repeat_of_an_event_is_a_duplicate
+                too_many_events_without_ids_are_conflicts
                 an_event_takes_no_id_of_another_kind
                 no_id_swallows_the_event_of_a_handler
                 a_change_of_state_is_whole_or_in_conflict;

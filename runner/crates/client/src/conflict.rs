@@ -2,6 +2,7 @@
 
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{JobState, JobView, Mark, NewJob, OnConflict};
+use hourhand_core::steps::event::{self, EventIdCollision};
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{EnqueueReply, FindJobs};
 
@@ -13,6 +14,13 @@ pub async fn explain(store: &dyn FindJobs, job: &NewJob, reply: &EnqueueReply) -
 
 /// The cause and its remedy, unless `on_conflict` and the holder's state explain the conflict.
 pub fn cause(job: &NewJob, holder: Option<&JobView>) -> Option<&'static str> {
+    let collision = holder.map(|holder| event::collision_with(job, &holder.job));
+    if collision == Some(EventIdCollision::TooMany) {
+        return Some(
+            "too many events of this name wait without an id: give each event an id, or send it later",
+        );
+    }
+
     let is_other_kind = job.conflict_rule() == OnConflict::Keep || holder?.job.kind != job.kind;
     if is_other_kind {
         return Some("the kinds of a queue share their ids: choose another id, such as KIND-ID");

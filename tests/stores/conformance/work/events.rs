@@ -4,15 +4,17 @@ use bytes::Bytes;
 use hourhand_core::effects::{StateChange, StateEffects};
 use hourhand_core::job::NewJob;
 use hourhand_core::outcome::Outcome;
+use hourhand_core::steps::event::WAITING_EVENTS_MAX;
 use hourhand_store::EnqueueDisposition::{Conflict, Created, Kept};
+use hourhand_store::work::stand_ins::stand_in_for;
 use hourhand_store::{EnqueueJobs, HandlerStateStore, Retention, Store};
 
 use super::commit::{children, committing};
 use crate::fixture::*;
 
-fn event(to: &str, payload: &'static str) -> NewJob {
+fn event(to: &str, payload: &str) -> NewJob {
     let job = NewJob {
-        payload: payload.into(),
+        payload: payload.to_owned().into(),
         ..NewJob::new(name("a"))
     };
     job.into_event(&id(to), "paid").expect("an event")
@@ -71,6 +73,33 @@ pub async fn only_a_repeat_of_an_event_is_a_duplicate<B: Fixture>(fixture: B) {
         [Created, Created, Created, Kept, Created, Created]
     );
     assert_holders(store).await;
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn too_many_events_without_ids_are_conflicts<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let numbers = (1..=WAITING_EVENTS_MAX + 1).chain([WAITING_EVENTS_MAX]);
+    let events = Vec::from_iter(numbers.map(|number| event("run", &number.to_string())));
+
+    let answers = store.enqueue(&events).await.expect("answers");
+    let dispositions = Vec::from_iter(answers.iter().map(|answer| answer.disposition));
+    assert_eq!(
+        dispositions[WAITING_EVENTS_MAX - 1..],
+        [Created, Conflict, Kept]
+    );
+
+    let mut hand = ManualRunner::new(store, "s");
+    enqueue_one(store, &job_with_id("sender", "1")).await;
+    let sender = hand.claim_one("sender").await;
+    let refused = [event("run", "0")];
+    hand.settle_all(&[committing(&sender, children(&refused))])
+        .await;
+
+    let stand_in = stand_in_for(&refused[0], &id("run@paid"), 0);
+    assert_eq!(
+        view(store, &stand_in.id.expect("an id")).await.job.payload,
+        "0"
+    );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 

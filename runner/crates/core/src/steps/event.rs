@@ -242,18 +242,40 @@ pub fn from_meta(job: NewJob) -> Result<NewJob, InvalidEventError> {
     }
 }
 
-/// Whether a new event takes its id from this unfinished or kept job, which would otherwise swallow
-/// it as a duplicate. lua/includes/holders.lua has the same rule.
+/// How many different events without ids may wait under one job id. Each of them lists all earlier ones.
+pub const WAITING_EVENTS_MAX: usize = 100;
+
+/// What a new event does about the job that has its id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventIdCollision {
+    /// It takes the id, because that job would otherwise swallow it as a duplicate.
+    TakesId,
+    /// It is no repeat, but [`WAITING_EVENTS_MAX`] events wait already.
+    TooMany,
+    /// The rules for any job decide.
+    Usual,
+}
+
+/// Compares a new event with the unfinished or kept job that has its id. lua/includes/holders.lua has the same rule.
 ///
 /// An event without an id follows an earlier one with another payload, because it is no repeat.
-pub fn takes_id_from(event: &NewJob, holder: &Job) -> bool {
+pub fn collision_with(event: &NewJob, holder: &Job) -> EventIdCollision {
     let address = event.facts().event_run_id().zip(event.facts().event_name());
     if address.is_none() || event.kind != holder.kind {
-        return false;
+        return EventIdCollision::Usual;
+    }
+    if address != holder.event() {
+        return EventIdCollision::TakesId;
     }
 
-    let is_further_event = event.facts().event_id().is_none() && event.payload != holder.payload;
-    address != holder.event() || is_further_event
+    let is_repeat = event.facts().event_id().is_some() || event.payload == holder.payload;
+    if is_repeat {
+        EventIdCollision::Usual
+    } else if holder.follows().count() + 1 >= WAITING_EVENTS_MAX {
+        EventIdCollision::TooMany
+    } else {
+        EventIdCollision::TakesId
+    }
 }
 
 impl Job {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use hourhand_core::job::facts::{META_FOLLOWS, META_SUPERSEDES, set};
 use hourhand_core::job::{ConcurrencyKey, DELAY_MS_MAX, Job, JobState, Mark, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::steps::event;
+use hourhand_core::steps::event::{self, EventIdCollision};
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
 use hourhand_store::work::outbox_rows::IdCollisionRule;
 use hourhand_store::work::stand_ins::stand_in_for;
@@ -218,17 +218,25 @@ impl<'a> JobEnqueuer<'a> {
                 ..
             }
         );
+        let event_collision = self.event_collision(job, &owner)?;
         let takes_id = match id_rule {
             Some(IdCollisionRule::Merge) => false,
             Some(IdCollisionRule::Take | IdCollisionRule::TakeUnordered) if has_record => true,
             _ => {
                 self.is_last_job_of_new_batch(job, &owner)?
                     || self.may_take_id(job, id, &owner)?
-                    || self.event_takes_id(job, &owner)?
+                    || event_collision == EventIdCollision::TakesId
             }
         };
 
-        if !takes_id && job.conflict_rule() == OnConflict::Unset {
+        if !takes_id && event_collision == EventIdCollision::TooMany {
+            Ok(EnqueueReply {
+                id: id.clone(),
+                disposition: EnqueueDisposition::Conflict,
+                state: owner.state(self.tx),
+                due_ms: owner.due_ms(),
+            })
+        } else if !takes_id && job.conflict_rule() == OnConflict::Unset {
             self.resolve_repeat(job, id, &owner, due_ms, id_rule.is_some())
         } else if !takes_id {
             self.resolve_conflict(job, id, &owner, due_ms)
@@ -367,18 +375,25 @@ impl<'a> JobEnqueuer<'a> {
         Ok(job)
     }
 
-    /// See [`event::takes_id_from`]. A remembered id is never that of an event.
-    fn event_takes_id(&self, job: &NewJob, owner: &JobIdOwner) -> Result<bool, StoreError> {
+    /// See [`event::collision_with`]. A remembered id is never that of an event.
+    fn event_collision(
+        &self,
+        job: &NewJob,
+        owner: &JobIdOwner,
+    ) -> Result<EventIdCollision, StoreError> {
         if job.facts().event_name().is_none() || job.facts().event_run_id().is_none() {
-            return Ok(false);
+            return Ok(EventIdCollision::Usual);
         }
         let JobIdOwner::Job {
             job: holder,
             by_lasting_name,
         } = owner
         else {
-            return Ok(true);
+            return Ok(EventIdCollision::TakesId);
         };
+        if *by_lasting_name {
+            return Ok(EventIdCollision::Usual);
+        }
 
         let select = "SELECT payload FROM jobs WHERE record = ?1";
         let payload: Option<Vec<u8>> =
@@ -387,7 +402,7 @@ impl<'a> JobEnqueuer<'a> {
             payload: payload.unwrap_or_default().into(),
             ..holder.job.clone()
         };
-        Ok(!by_lasting_name && event::takes_id_from(job, &holder))
+        Ok(event::collision_with(job, &holder))
     }
 
     /// Whether `job` is a batch's follow-up job that may take over the id of `owner`. A new batch may reuse the name of
