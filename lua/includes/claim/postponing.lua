@@ -17,14 +17,14 @@ local function supersedes(job, earlier, look_ahead_ms)
     and meta_value(meta, 'hourhand.id_until') == 'started' and not meta_value(meta, 'hourhand.stepped_us')
 end
 
--- Whether `job` must wait for an earlier job of its id. If not, stages a mark for those that it supersedes, so that a runner
+-- The oldest job of its id for which `job` must wait. If there is none, stages a mark for those that it supersedes, so that a runner
 -- cancels them instead of retrying them.
-local function must_wait(job, look_ahead_ms)
+local function blocking_job(job, look_ahead_ms)
   local superseded = {}
   for i, rid in ipairs(earlier_jobs(job)) do
     superseded[i] = stored(rid)
     if not supersedes(job, superseded[i], look_ahead_ms) then
-      return true
+      return superseded[i]
     end
   end
 
@@ -33,7 +33,7 @@ local function must_wait(job, look_ahead_ms)
     past.marks.superseded = true
     hset(KEY.past, earlier.rid, past_text(past))
   end
-  return false
+  return nil
 end
 
 -- Stages a later due time in the job's index if an earlier job of its id may still run, and returns whether it did.
@@ -43,11 +43,17 @@ local function postpone(index, rid, record, look_ahead_ms)
 
   local job = stored(rid, record)
   if not job or meta_value(meta_in(job.options), 'hourhand.ordering_key')
-    or job.marks.started or has_expired(job) or not must_wait(job, look_ahead_ms) then
+    or job.marks.started or has_expired(job) then
+    return false
+  end
+  local blocking = blocking_job(job, look_ahead_ms)
+  if not blocking then
     return false
   end
 
-  local age_ms = NOW_MS - job.accepted
+  -- The delivery of an earlier event is quick, unless it has failed before.
+  local is_brief = meta_value(meta_in(job.options), 'hourhand.event') and not blocking.marks.ran
+  local age_ms = is_brief and 0 or NOW_MS - job.accepted
   local wait_ms = math.min(math.max(math.floor(age_ms / 10), WAIT_MIN_MS), WAIT_MAX_MS)
   local past = job.past and past_parse(job.past) or past_fresh(0, 0, '', rid)
   past.due = digits(NOW_MS + look_ahead_ms + wait_ms)

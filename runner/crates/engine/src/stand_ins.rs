@@ -35,11 +35,16 @@ async fn end_stand_in(executor: &JobExecutor, job: &ActiveJob, mut wanted: NewJo
         .as_ref()
         .map(ToString::to_string)
         .unwrap_or_default();
+    let remedy = if wanted.facts().event_name().is_some() {
+        "Retry this one once that job has ended. If many events of one name wait, give each an id"
+    } else {
+        "To run it, free the id with `hourhand job delete` (twice for a finished job), and retry this one. To avoid this, give \
+         such jobs another id or on_conflict"
+    };
     let dead = Outcome::Dead {
         reason: FailureReason::Permanent,
         message: format!(
-            "a handler enqueued this job as {id:?}, but another job has that id. To run it, free the id with `hourhand job \
-             delete` (twice for a finished job), and retry this one. To avoid this, give such jobs another id or on_conflict"
+            "a handler enqueued this job as {id:?}, but another job has that id. {remedy}"
         ),
     };
     if job.marks.is_untouched() {

@@ -7,7 +7,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::event::WAITING_EVENTS_MAX;
 use hourhand_store::EnqueueDisposition::{Conflict, Created, Kept};
 use hourhand_store::work::stand_ins::stand_in_for;
-use hourhand_store::{EnqueueJobs, HandlerStateStore, Retention, Store};
+use hourhand_store::{EnqueueJobs, HandlerStateStore, QueueSelection, Retention, Store};
 
 use super::commit::{children, committing};
 use crate::fixture::*;
@@ -101,6 +101,26 @@ pub async fn too_many_events_without_ids_are_conflicts<B: Fixture>(fixture: B) {
         "0"
     );
     assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn an_old_event_waits_only_briefly_for_the_one_before_it<B: Fixture>(fixture: B) {
+    let store: &dyn Store = fixture.store();
+    let old_events = ["1", "2"].map(|payload| NewJob {
+        age_ms: 3_600_000,
+        ..event("run", payload)
+    });
+    store.enqueue(&old_events).await.expect("answers");
+
+    let mut hand = ManualRunner::new(store, "s");
+    assert_eq!(hand.claim(&["a"], 2).await.len(), 1);
+    let now_ms = store
+        .counts_of(QueueSelection::None)
+        .await
+        .expect("counts")
+        .now_ms;
+
+    // By its age, it would wait for 30 seconds.
+    assert!(view(store, &id("run@paid")).await.due_ms < now_ms + 1_000);
 }
 
 pub async fn an_event_takes_no_id_of_another_kind<B: Fixture>(fixture: B) {

@@ -531,8 +531,14 @@ fn postpone_behind_earlier_jobs(
     }
 
     let JobWithoutPayload { row, job } = holder;
-    let age_ms = tx.now_ms.saturating_sub(job.enqueued_ms);
-    let wait_ms = (age_ms / POSTPONE_AGE_DIVISOR).clamp(POSTPONE_MS_MIN, POSTPONE_MS_MAX);
+    // The delivery of an earlier event is quick, unless it has failed before.
+    let is_brief = job.event().is_some() && !earlier_jobs[0].row.has_mark(Mark::Ran);
+    let wait_ms = if is_brief {
+        POSTPONE_MS_MIN
+    } else {
+        let age_ms = tx.now_ms.saturating_sub(job.enqueued_ms);
+        (age_ms / POSTPONE_AGE_DIVISOR).clamp(POSTPONE_MS_MIN, POSTPONE_MS_MAX)
+    };
 
     row.waiting_row().delete(tx)?;
     let mut past = row.past_or_new();
