@@ -17,14 +17,14 @@ local function supersedes(job, earlier, look_ahead_ms)
     and meta_value(meta, 'hourhand.id_until') == 'started' and not meta_value(meta, 'hourhand.stepped_us')
 end
 
--- The oldest job of its id for which `job` must wait. If there is none, stages a mark for those that it supersedes, so that a runner
+-- Whether `job` must wait for an earlier job of its id. If not, stages a mark for those that it supersedes, so that a runner
 -- cancels them instead of retrying them.
-local function blocking_job(job, look_ahead_ms)
+local function must_wait(job, look_ahead_ms)
   local superseded = {}
   for i, rid in ipairs(earlier_jobs(job)) do
     superseded[i] = stored(rid)
     if not supersedes(job, superseded[i], look_ahead_ms) then
-      return superseded[i]
+      return true
     end
   end
 
@@ -33,7 +33,7 @@ local function blocking_job(job, look_ahead_ms)
     past.marks.superseded = true
     hset(KEY.past, earlier.rid, past_text(past))
   end
-  return nil
+  return false
 end
 
 -- Stages a later due time in the job's index if an earlier job of its id may still run, and returns whether it did.
@@ -43,18 +43,19 @@ local function postpone(index, rid, record, look_ahead_ms)
 
   local job = stored(rid, record)
   if not job or meta_value(meta_in(job.options), 'hourhand.ordering_key')
-    or job.marks.started or has_expired(job) then
-    return false
-  end
-  local blocking = blocking_job(job, look_ahead_ms)
-  if not blocking then
+    or job.marks.started or has_expired(job) or not must_wait(job, look_ahead_ms) then
     return false
   end
 
-  -- The delivery of an earlier event is quick, unless it has failed before.
-  local is_brief = meta_value(meta_in(job.options), 'hourhand.event') and not blocking.marks.ran
-  local age_ms = is_brief and 0 or NOW_MS - job.accepted
-  local wait_ms = math.min(math.max(math.floor(age_ms / 10), WAIT_MIN_MS), WAIT_MAX_MS)
+  local age_ms = NOW_MS - job.accepted
+  local wait_ms = math.floor(age_ms / 10)
+  if meta_value(meta_in(job.options), 'hourhand.event') then
+    -- Events are delivered quickly, so an event waits until about its turn, however old it is.
+    local earlier = earlier_jobs(job)
+    wait_ms = math.max(stored(earlier[1]).due - NOW_MS, 0) + #earlier * WAIT_MIN_MS
+  end
+  wait_ms = math.min(math.max(wait_ms, WAIT_MIN_MS), WAIT_MAX_MS)
+
   local past = job.past and past_parse(job.past) or past_fresh(0, 0, '', rid)
   past.due = digits(NOW_MS + look_ahead_ms + wait_ms)
   if past.marks.postponed_to_us ~= digits(job.due) .. '000' then

@@ -121,7 +121,7 @@ macro_rules! conformance {
             work::events:
                 only_a_repeat_of_an_event_is_a_duplicate
                 too_many_events_without_ids_are_conflicts
-                an_old_event_waits_only_briefly_for_the_one_before_it
+                an_old_event_waits_until_about_its_turn
                 an_event_takes_no_id_of_another_kind
                 no_id_swallows_the_event_of_a_handler
                 a_change_of_state_is_whole_or_in_conflict;

@@ -103,24 +103,27 @@ pub async fn too_many_events_without_ids_are_conflicts<B: Fixture>(fixture: B) {
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub async fn an_old_event_waits_only_briefly_for_the_one_before_it<B: Fixture>(fixture: B) {
+pub async fn an_old_event_waits_until_about_its_turn<B: Fixture>(fixture: B) {
     let store: &dyn Store = fixture.store();
-    let old_events = ["1", "2"].map(|payload| NewJob {
+    let old_event = |number: u32| NewJob {
         age_ms: 3_600_000,
-        ..event("run", payload)
-    });
-    store.enqueue(&old_events).await.expect("answers");
+        ..event("run", &number.to_string())
+    };
+    let events = Vec::from_iter((0..=20).map(old_event));
+    store.enqueue(&events).await.expect("answers");
+    let now_ms = async || {
+        let counts = store.counts_of(QueueSelection::None).await;
+        counts.expect("counts").now_ms
+    };
 
     let mut hand = ManualRunner::new(store, "s");
-    assert_eq!(hand.claim(&["a"], 2).await.len(), 1);
-    let now_ms = store
-        .counts_of(QueueSelection::None)
-        .await
-        .expect("counts")
-        .now_ms;
+    let before_ms = now_ms().await;
+    assert_eq!(hand.claim(&["a"], events.len()).await.len(), 1);
+    let after_ms = now_ms().await;
 
-    // By its age, it would wait for 30 seconds.
-    assert!(view(store, &id("run@paid")).await.due_ms < now_ms + 1_000);
+    // It gives each earlier event 100 ms. By its age, it would wait for 30 seconds.
+    let due_ms = view(store, &id("run@paid")).await.due_ms;
+    assert!((before_ms + 2_000..after_ms + 3_000).contains(&due_ms));
 }
 
 pub async fn an_event_takes_no_id_of_another_kind<B: Fixture>(fixture: B) {

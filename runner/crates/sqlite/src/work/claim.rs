@@ -531,14 +531,14 @@ fn postpone_behind_earlier_jobs(
     }
 
     let JobWithoutPayload { row, job } = holder;
-    // The delivery of an earlier event is quick, unless it has failed before.
-    let is_brief = job.event().is_some() && !earlier_jobs[0].row.has_mark(Mark::Ran);
-    let wait_ms = if is_brief {
-        POSTPONE_MS_MIN
+    let wait_ms = if job.event().is_some() {
+        // Events are delivered quickly, so an event waits until about its turn, however old it is.
+        let until_first_ms = earlier_jobs[0].row.due_ms().saturating_sub(tx.now_ms);
+        until_first_ms + earlier_jobs.len() as u64 * POSTPONE_MS_MIN
     } else {
-        let age_ms = tx.now_ms.saturating_sub(job.enqueued_ms);
-        (age_ms / POSTPONE_AGE_DIVISOR).clamp(POSTPONE_MS_MIN, POSTPONE_MS_MAX)
+        tx.now_ms.saturating_sub(job.enqueued_ms) / POSTPONE_AGE_DIVISOR
     };
+    let wait_ms = wait_ms.clamp(POSTPONE_MS_MIN, POSTPONE_MS_MAX);
 
     row.waiting_row().delete(tx)?;
     let mut past = row.past_or_new();
