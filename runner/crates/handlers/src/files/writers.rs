@@ -21,6 +21,10 @@ use super::network::network_file_system;
 use super::path_state::{FileFingerprint, PathAccessError, PathState};
 
 const UNCHANGED_FOR: Duration = Duration::from_secs(5);
+/// How long a command waits for a writer to close a file. While a program starts a child process, that child has the
+/// program's open files too, also those that the program closes meanwhile.
+const CLOSE_WAIT: Duration = Duration::from_secs(2);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Tracks which files of one directory are being written.
 #[derive(Debug, Default)]
@@ -176,8 +180,12 @@ impl FileWriteTracker {
 /// For a command that reads a file once: whether it is being written. Where that can't be seen, this waits until a text file
 /// is old enough, and the caller must check that it is unchanged.
 pub(crate) fn is_being_written_or_wait(path: &Path, fingerprint: &FileFingerprint) -> bool {
-    if let Some(has_writer) = has_writer_by_lease(path) {
-        return has_writer;
+    let started = clock::monotonic();
+    while let Some(has_writer) = has_writer_by_lease(path) {
+        if !has_writer || started.elapsed() >= CLOSE_WAIT {
+            return has_writer;
+        }
+        std::thread::sleep(CLOSE_POLL_INTERVAL);
     }
 
     if is_text(path) {
