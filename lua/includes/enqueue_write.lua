@@ -43,6 +43,7 @@ local function write_enqueued(changes, key_lines)
     local past = target.past and assert(past_parse(target.past)) or past_fresh(0, 0, due, target.order)
     past.due = due
     past_note(past, 'rescheduled')
+    past.marks.rescheduled_us = NOW_US
     return past_text(past)
   end
 

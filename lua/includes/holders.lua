@@ -5,14 +5,14 @@
 --- @include record
 --- @include record_text
 
--- The options of a record with this pair in their metadata, and all pairs. Unreadable metadata counts as none.
+-- The options of a record with this pair in their metadata, and all pairs. nil removes the pair. Unreadable metadata counts as none.
 local function options_with(options, name, value)
   local ok, old = pcall(cjson.decode, meta_in(options) or '[]')
   local meta = {}
   for _, pair in ipairs(ok and type(old) == 'table' and old or {}) do
     meta[#meta + 1] = type(pair) == 'table' and pair[1] ~= name and pair or nil
   end
-  meta[#meta + 1] = { name, value }
+  meta[#meta + 1] = value and { name, value }
   local all = options == '' and '' or '\30' .. options
   local from, to = string.find(all, '\30m[^\30]*')
   from = from or string.find(all, '\30s') or #all + 1

@@ -52,7 +52,7 @@ local function requeue(job, lane, message)
   past.bytes, past.expire, past.forget = 0, '0', '0'
   past_note(past, 'requeued', '', '', message)
   -- JobMarks::record_requeue in runner/crates/core/src/job/marks.rs has the same rule.
-  marks_apply(past.marks, 'retried,cancelled_by_copy=0,cancelling=0,dying=0,superseded=0')
+  marks_apply(past.marks, 'retried,cancelled_by_copy=0,cancelling=0,dying=0,superseded=0,retrying_since_us=0')
   marks_apply(past.marks, 'free_failures=0,may_have_run=0,may_have_run_again=0,rejections=0')
   past.marks.requeued_us = NOW_US
   local logs = logs_read(job.rid)

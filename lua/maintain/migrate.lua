@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- migrate: one step of the migration from layout 1 or 2. runner/crates/redis/src/maintain/migration.rs has their order.
 --
--- KEYS  the globals, then the outbox
+-- KEYS  the globals, then the outbox and the schedules
 -- ARGV  the name of a step, and the parameters of its function below
 -- Returns what that function does. nil if this shard needs no migration, or no more.
 --
@@ -15,8 +15,9 @@
 --- @include flush
 --- @include state
 
-local OUTBOX = KEYS[GLOBALS + 1]
+local OUTBOX, SCHEDULES = KEYS[GLOBALS + 1], KEYS[GLOBALS + 2]
 local MIGRATING, SCAN_COUNT, RECORD_COUNT, OUTBOX_COUNT = 'migrating:', 1000, 200, 50
+local STEP_BYTES_MAX = 4 * 1024 * 1024
 local PREFIX = string.sub(KEY.seq, 1, -#'seq' - 1)
 local steps = {}
 
@@ -190,16 +191,52 @@ local function note_size(record)
 end
 
 -- Version 0.3 had the hashes of an `Idempotency-Key` only in the job's source.
-function steps.requests(cursor)
-  return convert_page(KEY.jobs, cursor, RECORD_COUNT, function(record)
-    local job = string.find(record, ' key:', 1, true) and record_parse('', record)
-    local hashes = job and string.match('\30' .. job.options, '\30s[^\30]* key:(%x+%.%x+)')
-    if hashes and not record_value(record, 'hourhand.request') then
-      record = record_with(record, 'hourhand.request', hashes)
-      note_size(record)
-      return record
+local function with_request(record)
+  local job = record_parse('', record)
+  local hashes = job and string.match('\30' .. job.options, '\30s[^\30]* key:(%x+%.%x+)')
+  if hashes and not record_value(record, 'hourhand.request') then
+    record = record_with(record, 'hourhand.request', hashes)
+    note_size(record)
+  end
+  return record
+end
+
+-- Version 0.4 kept a fact that nothing reads any more.
+local function without_outbox_after(record)
+  if not record_value(record, 'hourhand.outbox_after') then
+    return record
+  end
+  return record_changed(record, { options = options_with(record_parse('', record).options, 'hourhand.outbox_after', nil) })
+end
+
+-- This step reads all waiting jobs, so it takes as many at once as their size allows.
+function steps.records(cursor)
+  local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '') or STEP_BYTES_MAX
+  local count = math.min(math.max(math.floor(STEP_BYTES_MAX / record_max), RECORD_COUNT), 2 * SCAN_COUNT)
+
+  return convert_page(KEY.jobs, cursor, count, function(record)
+    if string.find(record, ' key:', 1, true) or string.find(record, 'outbox_after', 1, true) then
+      local new = without_outbox_after(with_request(record))
+      return new ~= record and new
     end
   end)
+end
+
+function steps.put_schedule(name, entry)
+  return redis.call('HSET', SCHEDULES, name, entry)
+end
+
+function steps.put_canaries(record)
+  return redis.call('HSET', KEY.meta, 'canaries', record)
+end
+
+-- `entry` has the version and the value.
+function steps.put_inbox(key, entry)
+  local runs = bucket_open('hourhand.steps', PREFIX .. 'state:hourhand.steps')
+  bucket_put(runs, key, redis.call('HGET', runs.key, key), entry_parse(entry))
+  bucket_close(runs)
+  flush()
+  return 1
 end
 
 -- For each job: its record id, its new past, and two arguments for `with_completion`.

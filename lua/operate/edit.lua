@@ -96,7 +96,7 @@ local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
   if new ~= old then
     edited, job.record_bytes = { rid = job.rid, record = new }, #new
     past_note(job.past, 'edited', '', '', message)
-    job.past.marks.cancelled_by_copy = nil
+    job.past.marks.edited_us, job.past.marks.cancelled_by_copy = NOW_US, nil
   end
   if requeues and job_state(job) ~= 'ready' then
     requeue(job, lane, message)

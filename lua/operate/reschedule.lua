@@ -18,7 +18,7 @@ local message, due_text = arguments.texts(2)
 local due = due_read(due_text)
 
 local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
-  job.past.marks.rescheduled_us = NOW_US
+  job.past.marks.rescheduled_directly_us = NOW_US
   return reschedule(job, lane, due_text == '+0' and math.min(due, job.due) or due, message)
 end)
 flush()

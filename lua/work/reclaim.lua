@@ -90,8 +90,10 @@ local function reclaim(lease, lane, past, recall, has_receipts, cost)
     end
     past_note(past, 'reclaimed', runner_of(lease.session), 'lost', cause)
     marks_apply(past.marks, has_receipts and 'ran,started,tried,lost,unconfirmed' or 'ran,started,tried,lost')
+    past.marks.attempt_ended_us = NOW_US
   end
   if uses_attempt then
+    past.marks.retrying_since_us = past.marks.retrying_since_us or NOW_US
     hincr(KEY.totals, lease.queue .. ':failed', 1)
   end
   local dies = not is_cancelled and uses_attempt and (past.crashes >= CRASHES_MAX or past.attempt >= lease.max)

@@ -106,7 +106,9 @@ local function settle(item, lease, past)
     -- The run came to its end, so its crashes in a row are over (rule 11).
     past.crashes = 0
   end
-  if op ~= 'r' then
+  if op == 'r' then
+    past.marks.retrying_since_us = past.marks.retrying_since_us or NOW_US
+  else
     -- This attempt does not count, nor do those of the crashes right before.
     past.attempt = math.max(lease.attempt - 1 - (lease.crashes - past.crashes), 0)
   end

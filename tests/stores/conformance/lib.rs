@@ -9,6 +9,7 @@ pub mod fixture;
 pub mod fixtures;
 pub mod maintain;
 pub mod model;
+pub mod old_records;
 pub mod operate;
 pub mod random;
 pub mod random_keys;
@@ -321,6 +322,7 @@ macro_rules! conformance {
                 batches_of_one_name_follow_each_other;
             operate::edit:
                 an_edit_changes_the_priority
+                each_change_and_each_failure_leaves_its_mark
                 an_edit_changes_the_payload_and_nothing_else
                 an_edited_job_keeps_its_place_in_its_ordering_key
                 an_edited_job_keeps_its_batch_and_the_key_from_its_payload

@@ -16,6 +16,7 @@ use rusqlite::Connection;
 
 use crate::support::{assert_whole, close, store};
 use conformance::fixture::{ManualRunner, id, job_ref, job_with_id, name, settlement, view};
+use conformance::old_records;
 
 /// The tables as version 1 made them, and what each later version added. None of these files changes once it was used.
 const VERSION_1: &str = include_str!("../../../runner/crates/sqlite/src/migrations/schema_1.sql");
@@ -25,6 +26,14 @@ const LATER: [&str; 4] = [
     include_str!("../../../runner/crates/sqlite/src/migrations/schema_4.sql"),
     include_str!("../../../runner/crates/sqlite/src/migrations/schema_5.sql"),
 ];
+
+const SCHEMAS_6_TO_9: &str = concat!(
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_6.sql"),
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_7.sql"),
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_8.sql"),
+    include_str!("../../../runner/crates/sqlite/src/migrations/schema_9.sql"),
+    "PRAGMA user_version = 9;",
+);
 
 /// The content of a file of version 1: one job that waits, one that was requeued and has a log, one that has ended.
 const CONTENT: &str = "
@@ -125,6 +134,45 @@ async fn a_file_is_not_migrated_under_an_older_runner() {
         view(&store(&file), &id("waits")).await.state,
         JobState::Ready
     );
+}
+
+#[tokio::test]
+async fn the_records_of_early_versions_are_converted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("jobs.db");
+    let client = older_file(&file, 5);
+    client
+        .execute_batch(SCHEMAS_6_TO_9)
+        .expect("a file of version 9");
+
+    let events = old_records::EVENT_KEYS.map(|key| (key, old_records::EVENT));
+    for entry in events
+        .into_iter()
+        .chain([(old_records::INBOX_KEY, old_records::INBOX)])
+    {
+        let insert = "INSERT INTO state (ns, bucket, key, value, version) VALUES (1, 'hourhand.steps', ?1, CAST(?2 AS BLOB), 3)";
+        client.execute(insert, entry).expect("an entry");
+    }
+    let count = "INSERT INTO buckets SELECT ns, bucket, count(*), sum(length(key) + length(value)) FROM state";
+    client.execute_batch(count).expect("a bucket");
+    for (statement, text) in [
+        (
+            "UPDATE jobs SET meta = ?1 WHERE id = 'waits'",
+            old_records::META,
+        ),
+        (
+            "INSERT INTO schedules VALUES (1, 'nightly', 3, NULL, ?1)",
+            old_records::SCHEDULE,
+        ),
+        (
+            "UPDATE namespaces SET canaries = ?1, canaries_version = 1",
+            old_records::CANARIES,
+        ),
+    ] {
+        client.execute(statement, [text]).expect("an old form");
+    }
+
+    old_records::assert_converted(&store(&file)).await;
 }
 
 async fn open_and_go_on(version: usize) {

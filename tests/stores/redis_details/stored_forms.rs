@@ -1,15 +1,17 @@
 //! The migration of forms that earlier releases stored, and that no recorded store has.
 
 use hourhand_core::job::{JobState, Mark, NewJob, facts};
+use hourhand_core::steps::stored::bucket;
 use hourhand_redis::{MigrationStart, RedisMigration};
 use hourhand_store::{
-    EnqueueDisposition, EnqueueJobs, FindJobs, IdRetention, JobIdReservationStore, RepairStore,
-    SettleReply, Settlement,
+    EnqueueDisposition, EnqueueJobs, FindJobs, HandlerStateStore, IdRetention,
+    JobIdReservationStore, RepairStore, SettleReply, Settlement,
 };
 use redis::Commands;
 
 use conformance::fixture::*;
 use conformance::fixtures::redis::{RedisFixture, key};
+use conformance::old_records;
 
 const FIRST_RECORD: &str = "00000000000001";
 
@@ -163,7 +165,7 @@ async fn a_job_on_its_way_to_another_shard_gets_its_marks() {
         netstrings(&["R1|9|5|1|r|h|retry|error|no"])
     );
     let new = format!(
-        "{header} 1 ran,started,tried\n0:,{}",
+        "{header} 1 attempt_ended_us=14,ran,retrying_since_us=14,started,tried\n0:,{}",
         netstrings(&["R1|9|5|1|r|h|retry|error|||||no"])
     );
     assert_eq!(entry_with(old, true).await, entry_with(new, false).await);
@@ -205,7 +207,10 @@ async fn a_migration_that_begins_again_converts_nothing_twice() {
     for id in ids {
         let seen = store.find(None, &id).await.expect("an answer").remove(0);
         assert_eq!(seen.error.expect("a failure").message, "no");
-        assert_eq!(seen.marks.to_string(), "ran,started,tried");
+        assert_eq!(
+            seen.marks.to_string(),
+            "attempt_ended_us=14,ran,retrying_since_us=14,started,tried"
+        );
     }
 }
 
@@ -292,4 +297,47 @@ async fn a_batch_without_a_record_gets_one() {
         Ok("o 0 0 0 0".to_owned())
     );
     assert_eq!(store.doctor(false).await, Ok(vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_early_versions_are_converted() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let with_meta = NewJob {
+        meta: vec![("shop".to_owned(), "1".to_owned())],
+        ..job_with_id("a", "waits")
+    };
+    enqueue_one(store, &with_meta).await;
+    let events = old_records::EVENT_KEYS.map(|key| (key, old_records::EVENT));
+    for (key, value) in events
+        .into_iter()
+        .chain([(old_records::INBOX_KEY, old_records::INBOX)])
+    {
+        store
+            .set_state(&bucket(), key, value.as_bytes())
+            .await
+            .expect("an entry");
+    }
+
+    let mut client = fixture.client();
+    let record: String = client.hget(key("jobs"), FIRST_RECORD).expect("a record");
+    let old_record = record.replace(r#"[["shop","1"]]"#, old_records::META);
+    assert_ne!(old_record, record);
+    let () = redis::pipe()
+        .hset(key("jobs"), FIRST_RECORD, old_record)
+        .hset(
+            key("all").replacen(':', ":schedules:", 1),
+            "nightly",
+            format!("1 - {}", old_records::SCHEDULE),
+        )
+        .hset(key("meta"), "canaries", old_records::CANARIES)
+        .hset(key("meta"), "canaries_version", 1)
+        .exec(&mut client)
+        .expect("the old forms");
+
+    // The second migration finds all of them converted.
+    for _ in 0..2 {
+        migrate(&fixture).await;
+        old_records::assert_converted(store).await;
+    }
 }

@@ -67,7 +67,7 @@ impl EnqueueStore for Arc<dyn Store> {
 
             let (accepted_ms, due_ms) = job.times(now_ms);
             let late_ms = view.job.enqueued_ms.saturating_sub(accepted_ms);
-            let is_unchanged = view.history.len() == 1
+            let is_unchanged = view.marks.is_empty()
                 && view.job.key() == job.key()
                 && view.job.payload == job.payload;
             if is_unchanged && late_ms > 0 && view.due_ms == due_ms + late_ms {

@@ -150,7 +150,15 @@ impl Step {
         self.started_ms.saturating_add(self.wait_ms.unwrap_or(0))
     }
 
-    /// Parses the kind and name of a step from the start of its note, or of its failure message.
+    /// A number that stands for its kind and its names, and is never 0. Jobs store it as a mark.
+    pub fn identity(&self) -> u64 {
+        let names = RawJson::of(&(self.kind, &self.name, &self.other_names));
+        let hash: [u8; 32] = Sha256::digest(names.as_str()).into();
+        let start = hash.first_chunk().expect("a hash has more than 8 bytes");
+        u64::from_be_bytes(*start).max(1)
+    }
+
+    /// For what is shown: parses the kind and name of a step from the start of its note, or of its failure message.
     /// All other fields have their defaults.
     pub fn named_in(text: &str) -> Option<Self> {
         let (word, rest) = text.split_once(" \"")?;

@@ -318,17 +318,19 @@ async fn let_step_catch(
         return released(executor, job);
     }
 
-    let mut step = None;
-    if let Some(next) = report.step.filter(|next| next.catches_failure)
+    // After a deploy, the next step may be another one than that which has failed.
+    let step = report.step.filter(|next| {
+        next.catches_failure && next.step.identity() == job.marks.get(Mark::FailedStep)
+    });
+    if let Some(next) = &step
         && let Outcome::Dead { message, .. } = &mut settlement.outcome
     {
-        // The stored error begins with the title of the step that has failed. After a deploy, the next step may be another one.
+        // The job's error shows the step's title, but the handler gets the error as it has raised it.
         let title = job.log.scrubber().redacted(&next.step.to_string());
         if let Some(error) = message.strip_prefix(&format!("{title}: ")) {
             *message = error.to_owned();
-            settlement.run = Some(details());
-            step = Some(next);
         }
+        settlement.run = Some(details());
     }
     AttemptSettlement { settlement, step }
 }

@@ -1,5 +1,7 @@
 //! The numbered migrations. They alone know earlier schemas.
 
+mod records;
+
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::facts::{self, META_COMPLETED, META_UNSURE, ReservedMetadata};
 use hourhand_store::history::finished_state;
@@ -45,6 +47,7 @@ pub(crate) fn apply(connection: &Connection, from_version: usize) -> rusqlite::R
         connection.execute_batch(migration)?;
         if version == VERSION_WITH_MARKS {
             convert_pasts(connection)?;
+            records::convert_all(connection)?;
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! The stored history of a job, and the `JobView` that is derived from it.
 //!
-//! Events are only shown: rules read the job's marks. They are stored as text. Parsing never fails: it skips damaged events.
+//! Rules read the job's marks. Events are only shown, and compared by `store copy`. They are stored as text. Parsing never fails: it skips damaged events.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};

@@ -1,16 +1,23 @@
-//! Converts the history of a job as versions up to 0.6 stored it. The migrations of both stores use this, and nothing else does.
+//! Converts what versions up to 0.6 stored. The migrations of both stores use this, and nothing else does. This file has the
+//! past of a job.
 //!
 //! Those versions had no marks but "has run", "has started" and "was requeued". Their rules found all else in the words and
 //! messages of events, and their events had some numbers in the reason, or as leading zeros.
 
+mod canaries;
 mod event;
+mod inbox;
+mod schedule;
 #[cfg(test)]
 mod tests;
 
 use hourhand_core::job::{JobMarks, JobState, Mark};
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST};
 
+pub use self::canaries::convert_canaries;
 use self::event::convert_event;
+pub use self::inbox::EventWithoutId;
+pub use self::schedule::convert_schedule;
 use crate::history::{EVENTS_KEPT, StoredHistoryEvent, netstring, read_event};
 
 /// Stood before the session of the last settled lease, once for each conflict in a row.
@@ -65,6 +72,7 @@ pub struct EarlierCompletion {
 /// One event, with what the old rules looked at.
 struct Event {
     is_attempt: bool,
+    attempt: u32,
     /// When it happened or ended, in microseconds since 1970.
     at_us: u64,
     word: String,
@@ -108,6 +116,7 @@ impl<'a> OldPast<'a> {
         let mut marks = JobMarks::default();
         for event in events {
             mark_life(&mut marks, event);
+            mark_retries(&mut marks, event);
             mark_commit(&mut marks, event);
             mark_step(&mut marks, event);
             mark_webhook(&mut marks, event);
@@ -151,7 +160,12 @@ fn mark_life(marks: &mut JobMarks, event: &Event) {
     match event.word.as_str() {
         "reclaimed" => marks.set(Mark::Lost, true),
         "requeued" => marks.record_requeue(event.at_us),
-        "rescheduled" if event.is_by_operator() => marks.set(Mark::RescheduledAt, event.at_us),
+        "rescheduled" => {
+            marks.set(Mark::RescheduledAt, event.at_us);
+            if event.is_by_operator() {
+                marks.set(Mark::RescheduledDirectlyAt, event.at_us);
+            }
+        }
         "cancelled" => {
             marks.set(Mark::CancelledByCopy, event.message == CANCELLED_BY_COPY);
             marks.set(Mark::CancelledAt, event.at_us);
@@ -160,7 +174,10 @@ fn mark_life(marks: &mut JobMarks, event: &Event) {
                 event.message == CANCELLED_AT_HAND_OVER,
             );
         }
-        "edited" => marks.set(Mark::CancelledByCopy, false),
+        "edited" => {
+            marks.set(Mark::EditedAt, event.at_us);
+            marks.set(Mark::CancelledByCopy, false);
+        }
         "retry" => marks.set(Mark::ExtraAttempt, event.message.contains(ON_CANDIDATE)),
         "dead" => marks.set(Mark::DiedAt, event.at_us),
         "completed" => {
@@ -168,6 +185,19 @@ fn mark_life(marks: &mut JobMarks, event: &Event) {
             marks.set(Mark::Lost, false);
             marks.set(Mark::CancelledAtHandOver, false);
         }
+        _ => {}
+    }
+}
+
+fn mark_retries(marks: &mut JobMarks, event: &Event) {
+    if event.is_attempt && event.word != "completed" || event.word == "reclaimed" {
+        marks.set(Mark::AttemptEndedAt, event.at_us);
+    }
+
+    match event.word.as_str() {
+        "retry" => marks.record_failure(event.at_us),
+        "reclaimed" if event.attempt > 0 => marks.record_failure(event.at_us),
+        "snoozed" => marks.set(Mark::RetryingSince, false),
         _ => {}
     }
 }
@@ -249,6 +279,7 @@ impl From<StoredHistoryEvent> for Event {
     fn from(stored: StoredHistoryEvent) -> Self {
         match stored {
             StoredHistoryEvent::Run {
+                attempt,
                 started_us,
                 duration_us,
                 outcome,
@@ -257,12 +288,14 @@ impl From<StoredHistoryEvent> for Event {
                 ..
             } => Self {
                 is_attempt: true,
+                attempt,
                 at_us: started_us.saturating_add(duration_us),
                 word: outcome,
                 has_failed: reason.is_some(),
                 message: message.unwrap_or_default(),
             },
             StoredHistoryEvent::Other {
+                attempt,
                 at_us,
                 event,
                 reason,
@@ -270,6 +303,7 @@ impl From<StoredHistoryEvent> for Event {
                 ..
             } => Self {
                 is_attempt: false,
+                attempt,
                 at_us,
                 word: event,
                 has_failed: reason.is_some(),

@@ -150,10 +150,7 @@ impl StoredWorkflowRun {
         store: &dyn HandlerStateStore,
         wait: &Step,
     ) -> Result<Option<(WorkflowEventRef, UnreadWorkflowEvent)>, StoreError> {
-        let key_without_id = |name| self.inbox_key.event(&WorkflowEventRef::without_id(name));
-        let mut keys = Vec::from_iter(wait.event_names().map(key_without_id));
-        keys.push(self.inbox_key.event_list_key());
-        keys.push(self.key.pages().remove(0));
+        let keys = [self.inbox_key.event_list_key(), self.key.pages().remove(0)];
         let mut values = store.read_state(&bucket(), &keys).await?.values;
 
         // A store that has lost these steps may again have the events that an earlier run has read.
@@ -164,24 +161,13 @@ impl StoredWorkflowRun {
         }
 
         self.set_inbox(values.pop().flatten())?;
-        let mut without_id = BTreeMap::from_iter(keys.into_iter().zip(values));
-
         for event in self.inbox.candidates_for(wait, &self.steps) {
             let key = self.inbox_key.event(&event);
-            let entry = match without_id.get_mut(&key) {
-                Some(entry) => entry.take(),
-                None => read_entry(store, &key).await?,
-            };
-            if let Some(entry) = entry {
+            if let Some(entry) = read_entry(store, &key).await? {
                 return Ok(Some((event, self.consume_event(key, &entry)?)));
             }
         }
 
-        for (key, entry) in without_id {
-            self.expected_versions
-                .entry(key)
-                .or_insert(entry_version(&entry));
-        }
         self.depend_on_inbox();
         Ok(None)
     }

@@ -169,7 +169,9 @@ fn of_several_entries_of_the_second_release_the_most_careful_counts() {
     ] {
         for [a, b] in [[careful, other], [other, careful]] {
             let record = json!({"kinds": {"a": entry(a), "b": entry(b)}, "tried": {"b": ["v0"]}});
-            let mut all = CanariesRecord::parse(&record.to_string()).unwrap();
+            let converted =
+                hourhand_store::migration::convert_canaries(&record.to_string()).unwrap();
+            let mut all = CanariesRecord::parse(&converted).unwrap();
             assert_eq!(all.find(&both, &trial("v1 v2+m")).unwrap().state, careful);
             assert_eq!(
                 all.promotion(&both, &trial("v1 v2")),

@@ -16,6 +16,7 @@ use hourhand_store::{
 
 use crate::fixture::*;
 use crate::work::keys::{claim_with, ids, ordered};
+use crate::work::reclaim::reclaim_all;
 
 fn to(payload: &str) -> JobAmendment {
     JobAmendment {
@@ -531,4 +532,76 @@ pub async fn an_edit_changes_the_priority<B: Fixture>(fixture: B) {
     for expected in ["2", "3", "4", "1"] {
         assert_eq!(runner.claim_one("a").await.job.id, id(expected));
     }
+}
+
+/// Bulk actions select by these marks.
+pub async fn each_change_and_each_failure_leaves_its_mark<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let id = enqueue_one(store, &job_with_id("a", "x")).await;
+    let target = [job_ref("a", "x")];
+    let mark = async |mark| view(store, &id).await.marks.get(mark);
+    let mut runner = ManualRunner::new(store, "s");
+
+    let debounce = NewJob {
+        on_conflict: OnConflict::Reschedule,
+        due: DueTime::In(60_000),
+        ..job_with_id("a", "x")
+    };
+    enqueue_one(store, &debounce).await;
+    let debounced_us = mark(Mark::RescheduledAt).await;
+    assert!(debounced_us > 0);
+    assert_eq!(mark(Mark::RescheduledDirectlyAt).await, 0);
+
+    pass(store, 1).await;
+    let run_now = JobChange::Reschedule(DueTime::NOW);
+    store
+        .change(&target, run_now, "cli:ada")
+        .await
+        .expect("an answer");
+    assert!(mark(Mark::RescheduledAt).await > debounced_us);
+    assert_eq!(
+        mark(Mark::RescheduledDirectlyAt).await,
+        mark(Mark::RescheduledAt).await
+    );
+
+    edit(store, &target[0], &to("new")).await;
+    assert!(mark(Mark::EditedAt).await > debounced_us);
+
+    // The second failure doesn't move the start of the retries.
+    let mut starts_us = Vec::new();
+    for _ in 0..2 {
+        pass(store, 1).await;
+        let claimed = runner.claim_one("a").await;
+        let failure = settlement(&claimed, retry(0));
+        let run = failure.run.as_ref().expect("a run");
+        let ended_us = run.started_us + run.duration_us;
+        runner.settle_all(&[failure]).await;
+
+        assert_eq!(mark(Mark::AttemptEndedAt).await, ended_us);
+        starts_us.push(mark(Mark::RetryingSince).await);
+    }
+    assert!(starts_us[0] > debounced_us && starts_us[0] == starts_us[1]);
+
+    let claimed = runner.claim_one("a").await;
+    runner
+        .settle(&claimed, Outcome::Snoozed { delay_ms: 0 })
+        .await;
+    assert_eq!(mark(Mark::RetryingSince).await, 0);
+
+    pass(store, 5).await;
+    runner.claim_one("a").await;
+    reclaim_all(store).await;
+    assert!(mark(Mark::RetryingSince).await > starts_us[0]);
+    assert_eq!(
+        mark(Mark::AttemptEndedAt).await,
+        mark(Mark::RetryingSince).await
+    );
+
+    let claimed = runner.claim_one("a").await;
+    runner.settle(&claimed, dead()).await;
+    store
+        .change(&target, JobChange::Requeue, "cli:ada")
+        .await
+        .expect("an answer");
+    assert_eq!(mark(Mark::RetryingSince).await, 0);
 }

@@ -103,37 +103,6 @@ pub async fn cutoff_ms(store: &dyn OperatorStore) -> Result<u64, StoreError> {
     Ok(now_ms.saturating_sub(1))
 }
 
-/// Whether a job was in one of these states at `until_ms` already, and has not changed since.
-pub fn is_unchanged_since(view: &JobView, states: &[JobState], until_ms: u64) -> bool {
-    // Becoming due and starting leave no event.
-    let entered_ms = match view.state {
-        JobState::Running if !states.contains(&JobState::Ready) => {
-            view.started_us.unwrap_or_default() / 1_000
-        }
-        JobState::Ready | JobState::Running if !states.contains(&JobState::Scheduled) => {
-            view.due_ms
-        }
-        _ => 0,
-    };
-
-    let mut events = view.history.iter();
-    entered_ms <= until_ms && events.all(|event| event.at_us / 1_000 <= until_ms)
-}
-
-/// Whether a job waited for a retry at `until_ms`, and has only failed again since. If the states have running jobs, the retry
-/// may have been running then.
-pub fn was_retrying(view: &JobView, states: &[JobState], until_ms: u64) -> bool {
-    let last_relevant_event = view
-        .history
-        .iter()
-        .rfind(|event| match event.event.as_str() {
-            "started" if states.contains(&JobState::Running) => false,
-            "started" | "retry" => event.at_us / 1_000 <= until_ms,
-            _ => true,
-        });
-    last_relevant_event.is_some_and(|event| event.event == "retry")
-}
-
 /// The jobs of a bulk change, counted by outcome.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BulkChangeCounts {

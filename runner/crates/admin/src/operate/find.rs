@@ -1,6 +1,6 @@
 //! Finding jobs by id. An id stays taken for a while after the record of its job was removed.
 
-use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Mark};
 use hourhand_core::names::{JobId, Name};
 use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::report::{LiveRunner, live_runners};
@@ -222,10 +222,8 @@ pub async fn read_wait_reasons(
     let wait = |reason, message| WaitReasonOut { reason, message };
 
     if let Some(message) = describe_parked_step(&read_steps(store, view).await?, now_ms) {
-        let was_rescheduled = view
-            .history
-            .last()
-            .is_some_and(|event| event.event == "rescheduled");
+        let was_rescheduled =
+            view.marks.get(Mark::RescheduledAt) > view.marks.get(Mark::AttemptEndedAt);
         waits.retain(|wait| wait.reason != ProblemCause::DueTime || was_rescheduled);
         waits.insert(0, wait(ProblemCause::Step, message));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView};
+use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView, Mark};
 use hourhand_core::names::Name;
 use hourhand_store::operate::listing::{self, ListingPhase};
 use hourhand_store::{FindJobs, JobListQuery, Page, StoreError};
@@ -202,15 +202,7 @@ fn escape_non_ascii(text: &str) -> String {
 
 /// Whether a job waits for another attempt after a failure. One that has snoozed since keeps its error, but waits on purpose.
 pub(super) fn is_retrying(view: &JobView) -> bool {
-    let last_end = view
-        .history
-        .iter()
-        .rfind(|event| event.reason.is_some() || matches!(&*event.event, "snoozed" | "step"));
-    let has_failed = view.attempt > 0 && view.error.is_some();
-
-    WAITING_STATES.contains(&view.state)
-        && has_failed
-        && last_end.is_some_and(|event| event.reason.is_some())
+    WAITING_STATES.contains(&view.state) && view.marks.has(Mark::RetryingSince)
 }
 
 fn contains_ignore_ascii_case(bytes: &[u8], text: &str) -> bool {

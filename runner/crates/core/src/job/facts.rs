@@ -21,7 +21,7 @@ pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 
 /// All reserved metadata keys.
 #[rustfmt::skip]
-pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 32] = [
+pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 31] = [
     define(META_ORDERING_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::ALL),
     define(META_LIMIT_KEY, MetaValueType::Key, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::CHANGES_AND_INHERITANCE),
     define(META_BATCH, MetaValueType::Batch, MetaKeyAccess::Anyone, OperationsKeepingMetaKey::ALL),
@@ -49,7 +49,6 @@ pub const RESERVED_KEYS: [ReservedMetaKeyDefinition; 32] = [
     define(META_FOLLOWS, MetaValueType::Records, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
     define(META_SUPERSEDES, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
     define(META_MADE_ID, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
-    define(META_OUTBOX_AFTER, MetaValueType::OutboxRow, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_STEPPED, MetaValueType::Microseconds, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),
     define(META_INBOX, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES_AND_REPLACE),
     define(META_CONFLICT, MetaValueType::Text, MetaKeyAccess::Hidden, OperationsKeepingMetaKey::CHANGES),

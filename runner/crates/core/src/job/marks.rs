@@ -22,8 +22,16 @@ spelled! {
         CompletedAt = "completed_us",
         /// When an operator last requeued it.
         RequeuedAt = "requeued_us",
-        /// When an operator last rescheduled it. An older row of an outbox table doesn't undo that.
+        /// When it was last rescheduled, also by an enqueue.
         RescheduledAt = "rescheduled_us",
+        /// When an operator last rescheduled it. An older row of an outbox table doesn't undo that.
+        RescheduledDirectlyAt = "rescheduled_directly_us",
+        /// When it was last edited.
+        EditedAt = "edited_us",
+        /// When an attempt last ended without a completion, or was lost.
+        AttemptEndedAt = "attempt_ended_us",
+        /// When it began to retry: its first failure since its last snooze, step or requeue.
+        RetryingSince = "retrying_since_us",
         /// The due time that it had before claims postponed it behind an earlier job of its id.
         PostponedFrom = "postponed_from_us",
         /// The due time that the last such claim gave it.
@@ -56,6 +64,10 @@ spelled! {
         Tried = "tried",
         /// Since then, this many attempts had code that didn't match the stored steps.
         Mismatches = "mismatches",
+        /// If its last failure since then was inside a step: [`Step::identity`](crate::steps::Step::identity) of that step.
+        FailedStep = "failed_step",
+        /// If a canary has counted the failure of its first attempt since then: when that attempt started.
+        CanaryFailureAt = "canary_failure_us",
         /// Since then, an operator has requeued it.
         Retried = "retried",
         /// Since then, it has snoozed.
@@ -81,12 +93,15 @@ impl Mark {
     ];
 
     /// The marks that a step or a completion removes, besides [`OF_WEBHOOK`](Self::OF_WEBHOOK).
-    pub const UNTIL_STEP: [Self; 7] = [
+    pub const UNTIL_STEP: [Self; 10] = [
         Self::Unconfirmed,
         Self::Cancelling,
         Self::Dying,
         Self::Tried,
         Self::Mismatches,
+        Self::FailedStep,
+        Self::CanaryFailureAt,
+        Self::RetryingSince,
         Self::Retried,
         Self::Snoozed,
     ];
@@ -174,12 +189,20 @@ impl JobMarks {
         self.set(Mark::PostponedTo, to_ms * 1_000);
     }
 
+    /// Records a failure that has used an attempt. lua/work/settle.lua and reclaim.lua have the same rule.
+    pub fn record_failure(&mut self, now_us: u64) {
+        if !self.has(Mark::RetryingSince) {
+            self.set(Mark::RetryingSince, now_us);
+        }
+    }
+
     /// Records an operator's retry. lua/includes/requeue.lua has the same rule.
     pub fn record_requeue(&mut self, now_us: u64) {
         self.set(Mark::RequeuedAt, now_us);
         self.set(Mark::Retried, true);
         self.set(Mark::CancelledByCopy, false);
         self.set(Mark::Superseded, false);
+        self.set(Mark::RetryingSince, false);
 
         for mark in Mark::OF_WEBHOOK {
             self.set(mark, false);

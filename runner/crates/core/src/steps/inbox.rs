@@ -123,24 +123,14 @@ impl EventInbox {
 
     /// The unread event that ends this wait.
     pub fn next_for(&self, wait: &Step, steps: &[Step]) -> Option<WorkflowEventRef> {
-        let mut unread = self.unread(steps).into_iter();
-        unread.find(|event| wait.is_wait_for(&event.name))
+        self.candidates_for(wait, steps).into_iter().next()
     }
 
-    /// The events that a wait may get. It takes the first one that is stored. Version 0.4 stores
-    /// events without listing them.
+    /// The events that a wait may get. It takes the first one that is stored.
     pub fn candidates_for(&self, wait: &Step, steps: &[Step]) -> Vec<WorkflowEventRef> {
-        let read = events_read_by(steps);
-        let unlisted = wait
-            .event_names()
-            .map(WorkflowEventRef::without_id)
-            .filter(|event| !self.events.contains(event));
-        let listed = self.events.iter().cloned();
-
-        unlisted
-            .chain(listed)
-            .filter(|event| wait.is_wait_for(&event.name) && !read.contains(event))
-            .collect()
+        let mut unread = self.unread(steps);
+        unread.retain(|event| wait.is_wait_for(&event.name));
+        unread
     }
 
     /// The inbox of the run to which a run with these steps hands over.

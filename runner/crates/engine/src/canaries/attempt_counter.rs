@@ -2,10 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
-use std::time::Duration;
 
 use hourhand_core::job::Mark;
-use hourhand_core::outcome::{HistoryEvent, SandboxOutcome};
+use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::route::{CanaryCounterKey, HandlerVersionRoute};
 use hourhand_store::records::minutes::CanaryAttemptEvent;
 use hourhand_store::{SettleReply, Settlement};
@@ -15,8 +14,6 @@ use crate::liveness::store_handle::StoreHandle;
 use crate::run::ended_attempt::EndedAttempt;
 use crate::shared::active_job::ActiveJob;
 
-/// How long the end of a run waits for the history of its job.
-const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most ids that a runner remembers. At this limit, it forgets them all.
 const IDS_MAX: usize = 100_000;
 
@@ -138,9 +135,8 @@ fn count_events(
 }
 
 /// Remembers the end of a run until its job is settled.
-pub(crate) async fn record_canary_end(
+pub(crate) fn record_canary_end(
     runs: &CanaryAttemptCounter,
-    store_handle: &StoreHandle,
     attempt: &EndedAttempt<'_>,
     counted_as: CanaryCounterKey,
 ) {
@@ -162,8 +158,7 @@ pub(crate) async fn record_canary_end(
 
     let count = match report.outcome {
         SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. }
-            if is_retry
-                && first_attempt_start_ms(store_handle, job).await >= Some(counted_as.since_ms) =>
+            if is_retry && job.marks.get(Mark::CanaryFailureAt) / 1_000 >= counted_as.since_ms =>
         {
             CanaryAttemptEvent::FailedAgain
         }
@@ -176,6 +171,7 @@ pub(crate) async fn record_canary_end(
         }
         SandboxOutcome::Completed(_) => CanaryAttemptEvent::CompletedAgain,
         SandboxOutcome::Failed { .. } | SandboxOutcome::Permanent { .. } => {
+            job.set_mark(Mark::CanaryFailureAt, attempt.details.started_us);
             CanaryAttemptEvent::Failed
         }
         SandboxOutcome::Snoozed(_)
@@ -206,28 +202,4 @@ pub(crate) async fn record_canary_end(
         is_retry,
     };
     runs.unsettled.lock().insert(job.token(), run);
-}
-
-/// When the run began that ended the job's first attempt.
-async fn first_attempt_start_ms(store_handle: &StoreHandle, job: &ActiveJob) -> Option<u64> {
-    let events = read_history(store_handle, job).await?;
-    let started = events
-        .iter()
-        .rfind(|entry| entry.event == "started" && entry.attempt == 1)?;
-
-    Some(started.at_us / 1_000)
-}
-
-/// `None` if the store doesn't answer.
-async fn read_history(store_handle: &StoreHandle, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
-    let store = store_handle.store.clone();
-    let queue = job.job.queue.clone();
-    let id = job.job.id.clone();
-
-    let find =
-        async move { tokio::time::timeout(HISTORY_TIMEOUT, store.find(Some(&queue), &id)).await };
-    let Ok(Ok(Ok(mut found))) = store_handle.io.spawn(find).await else {
-        return None;
-    };
-    Some(found.pop()?.history)
 }

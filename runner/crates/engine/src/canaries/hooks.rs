@@ -111,8 +111,8 @@ impl AttemptListener for CanaryHooks {
             return None;
         }
         let counted_as = attempt.route.canary_counter.clone()?;
-        let recording = record_canary_end(&self.attempts, &self.store_handle, attempt, counted_as);
-        Some(Box::pin(recording))
+        record_canary_end(&self.attempts, attempt, counted_as);
+        None
     }
 
     fn on_settled(

@@ -44,7 +44,6 @@ pub async fn read_slot_job(
     }
 
     Ok(ScheduleSlotJobState::Waiting {
-        enqueued_ms: view.job.enqueued_ms,
         due_ms: view.due_ms,
         deadline_ms: view.job.deadline_ms(),
     })

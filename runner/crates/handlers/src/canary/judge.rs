@@ -55,12 +55,6 @@ impl CanaryRampCounts {
         self.number
     }
 
-    /// Adds to the recorded counts of a kind in this step.
-    pub(super) fn add_to_step(&mut self, kind: Name, more: &StableAndCandidateTallies) {
-        let recorded = self.step.remove(&kind).unwrap_or_default();
-        self.step.insert(kind, recorded.plus(more));
-    }
-
     /// The counts of a kind in this step and all earlier ones.
     fn ramp_totals(
         &self,

@@ -8,12 +8,9 @@ use hourhand_core::names::Name;
 use hourhand_store::StoreError;
 use serde::{Deserialize, Serialize};
 
-use self::from_0_2::FieldsOf02;
 use super::promotions::follows;
 use super::{Canary, CanaryState, CanaryVersions};
 use crate::release::ReleaseHistory;
-
-mod from_0_2;
 
 /// How many earlier candidates of a module are remembered.
 const PAST_KEPT: usize = 20;
@@ -64,17 +61,12 @@ impl CanariesRecord {
             return Ok(Self::default());
         }
 
-        let unreadable = |error: serde_json::Error| {
+        serde_json::from_str(record).map_err(|error| {
             let error = hourhand_util::problems::truncate_middle(error.to_string());
             StoreError::refused(format!(
                 "the canaries cannot be read by this version: {error}"
             ))
-        };
-        let mut all: Self = serde_json::from_str(record).map_err(unreadable)?;
-        let fields_of_0_2: FieldsOf02 = serde_json::from_str(record).map_err(unreadable)?;
-
-        fields_of_0_2.convert_into(&mut all);
-        Ok(all)
+        })
     }
 
     /// The record for the store.

@@ -12,8 +12,6 @@ use super::slots::ENQUEUE_AHEAD_MS;
 pub enum ScheduleSlotJobState {
     /// It has not started.
     Waiting {
-        /// When it was enqueued.
-        enqueued_ms: u64,
         /// When it is due.
         due_ms: u64,
         /// Its deadline.
@@ -92,13 +90,10 @@ impl ScheduleRecord {
         for &(slot, job) in jobs {
             match job {
                 ScheduleSlotJobState::Waiting {
-                    enqueued_ms,
                     due_ms,
                     deadline_ms,
                 } => {
-                    let scheduled_ms = self.schedule.due_ms(name, slot);
-                    // A job that version 0.3 has stored is not due before its enqueue.
-                    if due_ms != scheduled_ms && due_ms != scheduled_ms.max(enqueued_ms) {
+                    if due_ms != self.schedule.due_ms(name, slot) {
                         self.rescheduled.jobs.push(RescheduledSlotJob {
                             slot,
                             due_ms,

@@ -22,14 +22,13 @@ impl ScheduleRecord {
     /// Where [`count_skipped_slots`](Self::count_skipped_slots) stops.
     pub const SKIPPED_COUNT_MAX: usize = 100;
 
-    /// The job that took the schedule last. Version 0.3 stores only its slot. With overlaps, it is that of the last slot.
+    /// The job that took the schedule last. With overlaps, it is that of the last slot.
     pub fn last_holder(&self, name: &Name, now_ms: u64) -> Option<OverlapLockHolder> {
-        let since_ms = match self.schedule.overlap {
-            OverlapPolicy::Skip if self.holder.is_some() => return self.holder.clone(),
-            OverlapPolicy::Skip => self.started_ms?,
-            OverlapPolicy::Allow => self.schedule.times().ok()?.slot_at_or_before(now_ms)?,
-        };
+        if self.schedule.overlap == OverlapPolicy::Skip {
+            return self.holder.clone();
+        }
 
+        let since_ms = self.schedule.times().ok()?.slot_at_or_before(now_ms)?;
         Some(OverlapLockHolder {
             queue: self.schedule.queue.clone(),
             id: slot_id(name, since_ms)?,

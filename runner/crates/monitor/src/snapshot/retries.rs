@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_core::job::{ConcurrencyKey, JobView};
+use hourhand_core::job::{ConcurrencyKey, JobView, Mark};
 use hourhand_core::names::{JobId, Name};
 
 use super::JobErrorSample;
@@ -80,27 +80,10 @@ impl RetryingJobs {
 
 impl RetryingJob {
     pub(crate) fn new(view: JobView) -> Self {
-        // A job that has snoozed had recovered from its earlier failures.
-        let since_last_snooze = view
-            .history
-            .rsplit(|event| matches!(&*event.event, "snoozed" | "step"))
-            .next()
-            .unwrap_or_default();
-        let failures = || {
-            since_last_snooze
-                .iter()
-                .filter(|event| event.reason.is_some())
-        };
-
-        // An operator's retry of a dead letter starts at attempt 1 again.
-        let first_failure = failures()
-            .rfind(|event| event.attempt == 1)
-            .or_else(|| failures().next());
-
         Self {
             error: JobErrorSample::new(&view),
             has_ordering_key: matches!(view.job.key(), Some(ConcurrencyKey::Ordering(_))),
-            first_failure_ms: first_failure.map_or(view.due_ms, |event| event.at_us / 1_000),
+            first_failure_ms: view.marks.get(Mark::RetryingSince) / 1_000,
             due_ms: view.due_ms,
             attempt: view.attempt,
             max_attempts: view.max_attempts,

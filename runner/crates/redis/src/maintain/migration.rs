@@ -1,8 +1,9 @@
 //! The migration from layouts 1 and 2: the Rust side of lua/maintain/migrate.lua.
 //!
-//! It rewrites leases, pasts, free ids and the jobs in a shard's outbox. Records of plain jobs and the due indexes stay as they are.
+//! It rewrites leases, pasts, free ids, the jobs in a shard's outbox, and some records of the runner. Records of plain jobs and the due indexes stay as they are.
 
 mod past;
+mod records;
 
 use std::time::Duration;
 
@@ -114,11 +115,14 @@ impl RedisMigration {
                 continue;
             }
             shard.migrate_pages("ids", "", &advance).await?;
-            shard.migrate_pages("requests", "", &advance).await?;
+            shard.migrate_pages("records", "", &advance).await?;
             shard.migrate_pages("batches", "", &advance).await?;
             shard.migrate_finished_indexes().await?;
             shard.migrate_pasts(&advance).await?;
             shard.migrate_outbox().await?;
+            shard.migrate_schedules().await?;
+            shard.migrate_canaries().await?;
+            shard.migrate_inboxes().await?;
             shard.run_migration_script(&[b"alerts".to_vec()]).await?;
             shard.run_migration_script(&[b"finish".to_vec()]).await?;
         }
@@ -142,8 +146,9 @@ fn read_runners(mut list: ArrayReplyReader) -> Result<Vec<RecentRunner>, StoreEr
 impl RedisStore {
     async fn run_migration_script(&self, args: &[Vec<u8>]) -> Result<Value, StoreError> {
         let [_map, outbox, _reserved] = self.keys.sharding_keys();
+        let [schedules, _due] = self.keys.schedules();
         let mut keys = self.keys.globals().to_vec();
-        keys.push(outbox);
+        keys.extend([outbox, schedules]);
 
         self.connection
             .run_script(&self.scripts.migrate, &keys, args, ResendPolicy::Once)

@@ -159,7 +159,6 @@ impl FindJobs for RedisStore {
             return Ok(None);
         };
 
-        // Earlier versions started a last job without setting the flag.
         let past = self.read_entry("past", location.record).await?;
         let has_run = parse_history(&past).is_some_and(|past| past.marks.has(Mark::Started));
         let has_final_counts = has_batch_ended_flag(&record) || has_run;

@@ -32,5 +32,10 @@ UPDATE jobs
 SET meta = json_insert(ifnull(meta, '[]'), '$[#]', json_array('hourhand.request', substr(source, instr(source, ' key:') + 5, 33)))
 WHERE source GLOB '* key:*' AND (meta IS NULL OR json_valid(meta) AND instr(meta, '"hourhand.request"') = 0);
 
+-- Version 0.4 kept a fact that nothing reads any more.
+UPDATE jobs
+SET meta = json_remove(meta, (SELECT fullkey FROM json_each(meta) WHERE value ->> 0 = 'hourhand.outbox_after'))
+WHERE instr(meta, '["hourhand.outbox_after",') > 0 AND json_valid(meta);
+
 -- For a remembered id: the text of IdHolderSummary in runner/crates/store/src/work/repeats.rs.
 ALTER TABLE ids ADD COLUMN summary TEXT;

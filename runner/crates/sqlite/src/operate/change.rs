@@ -338,8 +338,9 @@ impl<'a> JobChanger<'a> {
         let mut past = job.past_or_new();
         past.due_ms = due_ms;
         past.append_event(tx, "rescheduled", self.message);
+        past.marks.set(Mark::RescheduledAt, tx.now_us);
         if self.is_by_operator {
-            past.marks.set(Mark::RescheduledAt, tx.now_us);
+            past.marks.set(Mark::RescheduledDirectlyAt, tx.now_us);
         }
         past.save(tx, job.record)?;
 

@@ -56,6 +56,7 @@ pub(super) fn apply_edit(
 
     let mut past = row.past_or_new();
     past.append_event(tx, EDITED, message);
+    past.marks.set(Mark::EditedAt, tx.now_us);
     past.marks.set(Mark::CancelledByCopy, false);
     if past.end.is_none() {
         past.save(tx, row.record)?;

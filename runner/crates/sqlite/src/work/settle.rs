@@ -368,7 +368,9 @@ impl SettlementWriter<'_> {
         due_ms: Option<u64>,
     ) -> Result<(), StoreError> {
         let tx = self.tx;
-        if !matches!(outcome, Outcome::Retry { .. }) {
+        if matches!(outcome, Outcome::Retry { .. }) {
+            past.marks.record_failure(tx.now_us);
+        } else {
             // This attempt doesn't count, nor do those of the crashes that this run has reset.
             let uncounted_attempts = 1 + lease.crashes - past.crashes;
             past.attempt = past.attempt.saturating_sub(uncounted_attempts);

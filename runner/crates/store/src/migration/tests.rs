@@ -70,32 +70,57 @@ fn the_words_of_a_history_become_marks() {
     let on_candidate = "R1|5|1|0|r|h|retry|error|x (on a candidate: the stable version retries it)";
 
     for (crashes, events, expected) in [
-        (0, &["E0|5|rescheduled|||"][..], "-"),
-        (0, &["E0|5|rescheduled|||by outbox:shop row 7"], "-"),
-        (0, &["E0|5|rescheduled|||by http:shop"], "rescheduled_us=5"),
+        (0, &["E0|5|rescheduled|||"][..], "rescheduled_us=5"),
+        (
+            0,
+            &["E0|5|rescheduled|||by outbox:shop row 7"],
+            "rescheduled_us=5",
+        ),
+        (
+            0,
+            &["E0|5|rescheduled|||by http:shop"],
+            "rescheduled_directly_us=5,rescheduled_us=5",
+        ),
+        (0, &["E0|5|edited|||"], "edited_us=5"),
         (
             0,
             &["E0|5|cancelled|||by store copy"],
             "cancelled_by_copy,cancelled_us=5",
         ),
-        (1, &[lost], "lost,ran,started,tried,unconfirmed"),
+        (
+            1,
+            &[lost],
+            "attempt_ended_us=10,lost,ran,retrying_since_us=10,started,tried,unconfirmed",
+        ),
         (
             1,
             &[lost, cancelling],
-            "cancelling,lost,ran,started,tried,unconfirmed",
+            "attempt_ended_us=10,cancelling,lost,ran,retrying_since_us=10,started,tried,unconfirmed",
         ),
-        (0, &[lost, cancelling, failed], "lost,ran,started,tried"),
+        (
+            0,
+            &[lost, cancelling, failed],
+            "attempt_ended_us=21,lost,ran,retrying_since_us=10,started,tried",
+        ),
         (
             0,
             &[lost, completed, "E0|30|requeued|||"],
-            "completed_us=21,ran,requeued_us=30,retried,started",
+            "attempt_ended_us=10,completed_us=21,ran,requeued_us=30,retried,started",
         ),
-        (0, &[on_candidate], "extra_attempt,ran,started,tried"),
-        (0, &[failed, step, mismatch], "mismatches,ran,started"),
         (
             0,
-            &[unanswered, rejected],
-            "free_failures=2,may_have_run,ran,rejections,snoozed,started,tried",
+            &[on_candidate],
+            "attempt_ended_us=6,extra_attempt,ran,retrying_since_us=6,started,tried",
+        ),
+        (
+            0,
+            &[failed, step, mismatch],
+            "attempt_ended_us=7,mismatches,ran,retrying_since_us=7,started",
+        ),
+        (
+            0,
+            &[on_candidate, unanswered, rejected],
+            "attempt_ended_us=7,extra_attempt,free_failures=2,may_have_run,ran,rejections,snoozed,started,tried",
         ),
     ] {
         let history = history(events);
@@ -122,7 +147,10 @@ fn stored_marks_outrank_the_history() {
 
     let converted = past.convert();
     assert_eq!(converted.session, "abc");
-    assert_eq!(converted.marks.to_string(), "conflicts=2,ran,tried");
+    assert_eq!(
+        converted.marks.to_string(),
+        "attempt_ended_us=6,conflicts=2,ran,tried"
+    );
 }
 
 #[test]

@@ -169,12 +169,17 @@ impl<'a> LeaseOfLostRunner<'a> {
             for mark in [Mark::Ran, Mark::Started, Mark::Tried, Mark::Lost] {
                 marks.set(mark, true);
             }
+            marks.set(Mark::AttemptEndedAt, now_ms * 1_000);
             if self.has_receipts {
                 marks.set(Mark::Unconfirmed, true);
             }
         }
 
         let uses_attempt = has_started && self.cost != LossCost::Nothing;
+        if uses_attempt {
+            marks.record_failure(now_ms * 1_000);
+        }
+
         let is_spent = crashes >= CRASHES_MAX || self.attempt >= self.max_attempts;
         let is_cancelled = self.cancel || marks.has(Mark::Cancelling);
         let dies = !is_cancelled && uses_attempt && is_spent;

@@ -54,7 +54,7 @@ impl Settlement {
         matches!(self.outcome, Outcome::EventCompleted { .. })
     }
 
-    /// The kind and name of the step that the attempt has stored, or in which it has failed.
+    /// The kind and name of the step that the attempt has stored, or in which it has failed. It is only shown.
     pub fn step(&self) -> Option<Step> {
         let text = match &self.outcome {
             Outcome::Retry { message, .. } | Outcome::Dead { message, .. } => message,
@@ -104,6 +104,7 @@ impl Settlement {
 
         if let Outcome::Snoozed { .. } = outcome {
             changes.set(Mark::Snoozed, true);
+            changes.set(Mark::RetryingSince, false);
         }
         if outcome.is_completion() {
             changes.set(Mark::Lost, false);
@@ -112,6 +113,8 @@ impl Settlement {
                 Mark::CompletedAt,
                 self.run.as_ref().map_or(0, AttemptDetails::ended_us),
             );
+        } else if let Some(run) = &self.run {
+            changes.set(Mark::AttemptEndedAt, run.ended_us());
         }
         changes
     }

@@ -1,9 +1,9 @@
 //! Which jobs of a filter a bulk action changes: those in a state that it applies to, which matched when it began.
 
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::{JobState, JobView, Mark};
 use hourhand_store::{JobChange, JobListQuery, Retention};
 
-use super::{BulkAction, is_unchanged_since, was_retrying};
+use super::BulkAction;
 use crate::operate::search::JobSearchFilter;
 
 /// The time at which the jobs of a bulk operation must have matched, in milliseconds since 1970.
@@ -20,12 +20,12 @@ impl BulkCutoff {
         ms
     }
 
-    /// Whether a job continues one that was in these states at the cutoff, as its retry or its hand-over.
-    fn is_continued_by(self, view: &JobView, states: &[JobState]) -> bool {
+    /// Whether a job continues one that was there at the cutoff, as its retry or its hand-over.
+    fn is_continued_by(self, view: &JobView) -> bool {
         match self {
-            Self::AtRequest(ms) => view.job.is_hand_over() || was_retrying(view, states, ms),
+            Self::AtRequest(ms) => view.job.is_hand_over() || was_retrying(view, ms),
             // A hand-over doesn't show when its loop began, so the loop could be newer than this cutoff.
-            Self::Given(ms) => was_retrying(view, states, ms),
+            Self::Given(ms) => was_retrying(view, ms),
         }
     }
 }
@@ -110,35 +110,54 @@ impl BulkSelection {
 
     /// False for a job of the filter that came later.
     pub fn matched_at_cutoff(&self, view: &JobView) -> bool {
-        let states = &self.query.states;
-        is_unchanged_since(view, states, self.cutoff.ms())
-            || self.follows_retries && self.cutoff.is_continued_by(view, states)
+        is_unchanged_since(view, &self.query.states, self.cutoff.ms())
+            || self.follows_retries && self.cutoff.is_continued_by(view)
             || self.includes_started_and_snoozed && has_only_run_since(view, self.cutoff.ms())
     }
 }
 
-/// Whether all events of a job after this time belong to its attempts.
+/// Whether a job was in one of these states at `until_ms` already, and has not changed since.
+fn is_unchanged_since(view: &JobView, states: &[JobState], until_ms: u64) -> bool {
+    // Becoming due and starting leave no mark.
+    let entered_ms = match view.state {
+        JobState::Running if !states.contains(&JobState::Ready) => {
+            view.started_us.unwrap_or_default() / 1_000
+        }
+        JobState::Ready | JobState::Running if !states.contains(&JobState::Scheduled) => {
+            view.due_ms
+        }
+        _ => 0,
+    };
+    let attempt_ended_ms = view.marks.get(Mark::AttemptEndedAt) / 1_000;
+
+    entered_ms <= until_ms && attempt_ended_ms <= until_ms && has_only_run_since(view, until_ms)
+}
+
+/// Whether a job was retrying at `until_ms`, and has only failed again since.
+fn was_retrying(view: &JobView, until_ms: u64) -> bool {
+    let since_us = view.marks.get(Mark::RetryingSince);
+    since_us > 0 && since_us / 1_000 <= until_ms && has_only_run_since(view, until_ms)
+}
+
+/// Whether a job existed at this time, and has neither ended nor been changed by anyone since.
 fn has_only_run_since(view: &JobView, since_ms: u64) -> bool {
-    const ATTEMPT_EVENTS: [&str; 6] = [
-        "started",
-        "retry",
-        "snoozed",
-        "step",
-        "released",
-        "reclaimed",
+    const CHANGES: [Mark; 6] = [
+        Mark::RescheduledAt,
+        Mark::EditedAt,
+        Mark::RequeuedAt,
+        Mark::CompletedAt,
+        Mark::CancelledAt,
+        Mark::DiedAt,
     ];
 
-    let mut later = view
-        .history
-        .iter()
-        .filter(|event| event.at_us / 1_000 > since_ms);
-    later.all(|event| ATTEMPT_EVENTS.contains(&event.event.as_str()))
+    let is_earlier = |mark| view.marks.get(mark) / 1_000 <= since_ms;
+    view.job.enqueued_ms <= since_ms && CHANGES.into_iter().all(is_earlier)
 }
 
 #[cfg(test)]
 mod tests {
     use hourhand_core::effects::META_PARENT;
-    use hourhand_core::outcome::HistoryEvent;
+    use hourhand_core::job::JobMarks;
     use hourhand_fleet::samples::dead_job;
 
     use super::*;
@@ -161,45 +180,57 @@ mod tests {
             )
             .unwrap()
         };
-        let after_event = |event: &str| {
+        let with_marks = |marks: &[(Mark, u64)]| {
             let mut view = dead_job();
             view.state = JobState::Scheduled;
-            view.history.push(HistoryEvent {
-                at_us: (cutoff_ms + 1) * 1_000,
-                event: event.to_owned(),
-                ..view.history[0].clone()
-            });
+            view.marks = JobMarks::default();
+            for (mark, at_ms) in marks {
+                view.marks.set(*mark, at_ms * 1_000);
+            }
             view
         };
+        let later_ms = cutoff_ms + 1;
+        let snoozed = with_marks(&[(Mark::AttemptEndedAt, later_ms)]);
 
         let unfinished = selection(&[], BulkCutoff::AtRequest(cutoff_ms));
-        let matched = ["started", "snoozed", "enqueued", "requeued"]
-            .map(|event| unfinished.matched_at_cutoff(&after_event(event)));
-        assert_eq!(matched, [true, true, false, false]);
+        assert!(unfinished.matched_at_cutoff(&snoozed));
+        for change in [Mark::RequeuedAt, Mark::RescheduledAt, Mark::EditedAt] {
+            assert!(unfinished.matched_at_cutoff(&with_marks(&[(change, cutoff_ms)])));
+            assert!(!unfinished.matched_at_cutoff(&with_marks(&[(change, later_ms)])));
+        }
+        let mut enqueued_later = with_marks(&[]);
+        enqueued_later.job.enqueued_ms = later_ms;
+        assert!(!unfinished.matched_at_cutoff(&enqueued_later));
 
+        let retrying_since = |since_ms| {
+            with_marks(&[
+                (Mark::AttemptEndedAt, later_ms),
+                (Mark::RetryingSince, since_ms),
+            ])
+        };
         let waiting = [JobState::Scheduled, JobState::Ready];
         for narrower in [
             selection(&waiting, BulkCutoff::AtRequest(cutoff_ms)),
             selection(&[], BulkCutoff::Given(cutoff_ms)),
         ] {
-            assert!(!narrower.matched_at_cutoff(&after_event("snoozed")));
+            assert!(!narrower.matched_at_cutoff(&snoozed));
+            assert!(narrower.matched_at_cutoff(&retrying_since(cutoff_ms)));
+            assert!(!narrower.matched_at_cutoff(&retrying_since(later_ms)));
         }
     }
 
     #[test]
     fn only_a_cancel_without_until_follows_a_later_hand_over() {
-        let states = [JobState::Scheduled, JobState::Ready];
         let mut later = JobView {
             state: JobState::Ready,
-            history: Vec::new(),
             ..dead_job()
         };
         let cutoff_ms = later.job.enqueued_ms - 1;
-        assert!(!BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
+        assert!(!BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later));
 
         let own_name = format!("{}/{}", later.job.queue, later.job.id);
         later.job.meta = vec![(META_PARENT.to_owned(), own_name)];
-        assert!(BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &states));
-        assert!(!BulkCutoff::Given(cutoff_ms).is_continued_by(&later, &states));
+        assert!(BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later));
+        assert!(!BulkCutoff::Given(cutoff_ms).is_continued_by(&later));
     }
 }

@@ -13,6 +13,7 @@ use hourhand_admin::operate::find::find_job;
 use hourhand_config::{DeploySettings, HandlerDirs};
 use hourhand_core::clock::monotonic;
 use hourhand_core::effects::{JobProgress, StateSnapshot};
+use hourhand_core::job::Mark;
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::{ModuleWithManifest, find_module};
 use hourhand_handlers::{Handler, HandlerVersionCache};
@@ -21,7 +22,6 @@ use hourhand_sandbox::{
     AttemptGrantsAndServices, HandlerFileFormat, HostServiceError, HostServices, JobLog, Journal,
     JournalRecorder, RecordedOutputs, SecretScrubber, StopSignal,
 };
-use hourhand_store::operate::edit::EDITED;
 use hourhand_store::{JobRef, Store, StoredJournal};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
@@ -122,10 +122,7 @@ pub(super) async fn run(
     let scrubber = SecretScrubber::new(&[&grants]);
 
     // After an edit, the job's hidden values may not be those of the attempt.
-    let is_edited = view
-        .history
-        .iter()
-        .any(|entry| entry.event == EDITED && entry.at_us / 1_000 >= stored.at_ms);
+    let is_edited = view.marks.get(Mark::EditedAt) / 1_000 >= stored.at_ms;
     let mut inputs = scrubber.prepare_replay(&journal, &view.job.payload);
     if is_edited {
         // The handler doesn't get the hidden values. The call above has still registered them with

@@ -71,10 +71,6 @@ pub const META_UNSURE: &str = "hourhand.unsure_us";
 pub const META_FOLLOWS: &str = "hourhand.follows";
 /// Set if the job has got [`META_FOLLOWS`] as a debounce, with `replace` or `reschedule`. The stores write it.
 pub const META_SUPERSEDES: &str = "hourhand.supersedes";
-/// For the job of an outbox row that committed late: the later row that took the id first, as
-/// `SEQ/CREATED`.
-/// Only jobs that version 0.4 stored have it. Nothing reads it.
-pub const META_OUTBOX_AFTER: &str = "hourhand.outbox_after";
 /// The prefix of the ids that the job's parent generated, if the job has one of them.
 pub const META_MADE_ID: &str = "hourhand.made_id";
 /// When a run stored its first step, in microseconds since 1970. The stores write it with a step,

@@ -183,15 +183,6 @@ fn an_ended_run_still_recognizes_a_repeat() {
 }
 
 #[test]
-fn an_event_that_version_0_4_has_stored_is_read() {
-    let mut run = SimulatedRun::default();
-    run.stored
-        .push((WorkflowEventRef::without_id("paid"), RawJson::of(&1)));
-    assert_eq!(run.send("paid", "1"), Repeat);
-    assert_eq!(run.read("cancelled paid"), "1");
-}
-
-#[test]
 fn a_hand_over_keeps_unread_events_and_read_ids() {
     let mut run = SimulatedRun::default();
     run.send("price@a", "1");

@@ -34,7 +34,7 @@ pub(super) fn overrides_enqueue(
 /// Whether a row was applied no later than `creating_row`, whose job the store has without the
 /// row's result.
 ///
-/// Version 0.4 records no results, and runners restore the jobs that they run. A new row before a sent one has committed late.
+/// After a loss of data, runners restore the jobs that they run, but no results. A new row before a sent one has committed late.
 fn was_applied_with(
     creating_row: OutboxRowId,
     request: &ParsedOutboxRow,
@@ -75,7 +75,7 @@ pub(super) fn overrides_change(view: &JobView, request: &ParsedOutboxRow) -> boo
     let is_later = |at_us: u64| at_us > 0 && is_after_insert(at_us / 1_000, request);
     let is_reschedule = matches!(request.action, RequestedOutboxAction::Reschedule(..));
     let is_overruled = is_later(view.marks.get(Mark::RequeuedAt))
-        || is_reschedule && is_later(view.marks.get(Mark::RescheduledAt));
+        || is_reschedule && is_later(view.marks.get(Mark::RescheduledDirectlyAt));
 
     let is_cancel = matches!(request.action, RequestedOutboxAction::Cancel(_));
     let is_enqueued_later = match view.job.facts().outbox_row() {

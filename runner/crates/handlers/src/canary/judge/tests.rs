@@ -198,12 +198,13 @@ fn counts_of_version_0_2_are_read() {
         r#"{{"kinds":{{"mail":{{"stable":"0","candidate":"1","state":"running","ramp":{{"steps":[10],"dwell_ms":null}},"step":0,
         "since_ms":1,"count":{{"number":2,"minute":1,"sides":{sides},"usual":[7,2],"before":{sides}}},"events":[]}}}}}}"#
     );
-    let mut canary = CanariesRecord::parse(&record)
-        .unwrap()
-        .kinds
-        .into_values()
-        .next()
-        .unwrap();
+    let mut canary =
+        CanariesRecord::parse(&hourhand_store::migration::convert_canaries(&record).unwrap())
+            .unwrap()
+            .kinds
+            .into_values()
+            .next()
+            .unwrap();
 
     assert_eq!(
         canary.judge(&[], START, 3),

@@ -347,7 +347,6 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                     (
                         *slot,
                         ScheduleSlotJobState::Waiting {
-                            enqueued_ms: START,
                             due_ms: *slot,
                             deadline_ms: None,
                         },

@@ -183,6 +183,7 @@ impl JobEnqueuer<'_> {
             let is_first_change = self.changed_records.insert(record);
             if is_first_change {
                 past.append_event(tx, "rescheduled", "");
+                past.marks.set(Mark::RescheduledAt, tx.now_us);
             }
             past.save(tx, record)?;
         }

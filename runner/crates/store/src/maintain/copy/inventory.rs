@@ -383,7 +383,8 @@ fn job_progress(exported: &ExportedJob, history: &JobHistorySummary<'_>) -> u64 
     (rank << (u64::BITS - RANK_BITS)) | (history.latest_us << 1) | u64::from(exported.is_freed)
 }
 
-/// The parts of a job's history that a copy compares.
+/// The parts of a job's history that a copy compares. Marks can't replace them: only the events show which store has continued
+/// the other's job, and stored ledgers have their digests.
 #[derive(Default)]
 struct JobHistorySummary<'a> {
     event_digests: Vec<u64>,
