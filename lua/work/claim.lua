@@ -4,23 +4,22 @@
 -- KEYS  the globals, then for each lane its due indexes: high, normal, low, suspects
 -- ARGV  session, first token, due_max, ahead_max, look_ahead_ms, suspect (1 or 0), bytes_max, the highest beat
 --       that the session knows, 1 to tell all runners what is left (else 0), the lowest priority (1 to 3), then
---       for each lane: queue, kind, the settings of its kind, and the slots that the kind and the lane hold. The settings are
---       `max_attempts`, or `max_attempts weight kind_max attempts_cap`: attempts for jobs without a setting, turns (1),
+--       for each lane: queue, kind, the settings of its kind, and its quota. The settings are
+--       `max_attempts`, or `max_attempts kind_max attempts_cap`: attempts for jobs without a setting,
 --       most jobs in this claim (-), most attempts of any job (-). For a kind with limits over all runners seven more
 --       follow: most jobs at once (-), microseconds between starts (-) and how many unused ones count (1); the same
 --       three for each key; 1 if a dead letter keeps its ordering key
 -- Returns { now_us, what is left, damaged, the session's beat or 0, then for each job: record id, record, lease
---       (see lua/README.md) }. Due jobs come first, in the order in which they should start. What is left has for
---       each lane, in order and separated by spaces, the due time of its first job, then a slash and that of its first
---       suspect; - for none.
+--       (see lua/README.md) }. Due jobs come first. What is left has for each lane, in order and separated by spaces,
+--       the due time of its first job, then a slash and that of its first suspect; - for none. A + comes first if the
+--       lane has jobs of high or low priority.
 --
 -- It takes nothing if the session's beat is lower than the one it knows, or unknown. Then the store has lost data, or
 -- others took the session for lost, and the jobs that wait here may be in flight there. A claim that takes jobs counts
 -- the beat up, so that a lost claim shows.
 --
--- It removes exactly what it returns (rule 5). Priorities are strict over all lanes. Within a priority, kinds share by
--- their weights, and the lanes of a kind share equally. A slot that is held counts as a turn. Records end at bytes_max in
--- all; a larger one travels alone (rule 6).
+-- It removes exactly what it returns (rule 5). Priorities are strict over all lanes. Within a priority, the lanes'
+-- quotas apply. Records end at bytes_max in all; a larger one travels alone (rule 6).
 --
 -- Damaged entries leave the index. Those without a valid name or due time go to `malformed`; those without a record of
 -- this lane go to the orphans. An index with foreign data is skipped, so that it stops no other lane.
@@ -31,7 +30,7 @@
 --- @include session
 --- @include claim/request
 --- @include claim/indexes
---- @include claim/sharing
+--- @include claim/selection
 --- @include claim/leasing
 --- @include claim/heads
 --- @include claim/keyed_lanes
@@ -54,7 +53,7 @@ local keyed_lanes = nil
 local limits = nil
 if request.has_keys then
   keyed_lanes = new_keyed_lanes(indexes)
-  keyed_lanes.pair(open_lanes, groups)
+  keyed_lanes.pair(open_lanes)
 end
 if request.has_keys or request.has_limits then
   limits = new_claim_limits(keyed_lanes)
@@ -62,7 +61,7 @@ if request.has_keys or request.has_limits then
 end
 
 -- 3. Select entries of the due indexes: one suspect, the due jobs by priority, and then the jobs to prefetch.
-local selection = new_selection(groups, indexes, keyed_lanes)
+local selection = new_selection(open_lanes, indexes, keyed_lanes)
 local due_left = request.due_max
 if request.takes_suspect and due_left > 0 then
   due_left = due_left - selection.take(SUSPECTS, '-inf', NOW_TEXT, 1)
@@ -100,7 +99,7 @@ indexes.trim_damaged()
 -- 6. Report when the next job of each lane may start.
 local heads = read_heads(lanes, indexes, keyed_lanes, limits)
 if claimed > 0 and request.publishes_heads then
-  publish_drained(lanes, heads)
+  publish_drained(lanes)
 end
 
 reply[2] = table.concat(heads, ' ')

@@ -127,15 +127,17 @@ if claimed > 0 then
   end
 end
 
-local first = nil
+local first, has_other_priorities = nil, false
 for _, part in ipairs(parts) do
   local head = redis.call('ZRANGEBYSCORE', KEYS[INDEXES + part], '-inf', '+inf', 'WITHSCORES', 'LIMIT', '0', '1')[2]
   local due = head and math.max(tonumber(head), 0)
   first = due and math.min(due, first or due) or first
+  has_other_priorities = has_other_priorities or head and part ~= 2
 end
-reply[2] = first and digits(first) or '-'
+local first_text = first and digits(first) or '-'
+reply[2] = has_other_priorities and '+' .. first_text or first_text
 -- Where jobs are still due, the others look anyway.
 if claimed > 0 and signals == '1' and (not first or first > NOW_MS) then
-  redis.pcall('PUBLISH', string.sub(JOBS, 1, -5) .. 'wake', 'heads ' .. queue .. ':' .. kind .. ' ' .. reply[2])
+  redis.pcall('PUBLISH', string.sub(JOBS, 1, -5) .. 'wake', 'heads ' .. queue .. ':' .. kind .. ' ' .. first_text)
 end
 return reply

@@ -17,8 +17,8 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand_store::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, ClaimedJob, HeldSlots, IdRetention, Lane,
-    LaneClaimRequest, Retention, SessionId, Settlement, Store,
+    AttemptDetails, BATCH_MAX, ClaimRequest, ClaimedJob, IdRetention, Lane, LaneClaimRequest,
+    Retention, SessionId, Settlement, Store,
 };
 use tokio::runtime::Runtime;
 
@@ -82,7 +82,6 @@ impl<S: Store> Bed<S> {
             suspect: true,
             first_token: self.token,
             beat: 0,
-            held: HeldSlots::default(),
         };
         self.token += BATCH as u64;
         self.runtime

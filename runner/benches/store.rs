@@ -16,8 +16,8 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
 use hourhand_store::{
-    AttemptDetails, BATCH_MAX, ClaimRequest, HeldSlots, IdRetention, Lane, LaneClaimRequest,
-    Retention, RetentionInForce, SessionId, Settlement, Store,
+    AttemptDetails, BATCH_MAX, ClaimRequest, IdRetention, Lane, LaneClaimRequest, Retention,
+    RetentionInForce, SessionId, Settlement, Store,
 };
 
 /// The payload: as large as in most comparisons of queues.
@@ -197,7 +197,6 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
             suspect: true,
             first_token: token,
             beat: 0,
-            held: HeldSlots::default(),
         };
         let claimed = store.claim(&request).await.expect("claimed");
         if claimed.jobs.is_empty() {

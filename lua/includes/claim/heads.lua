@@ -2,10 +2,12 @@
 --- @include clock
 --- @include claim/indexes
 
--- Returns the head of an open lane in ms, and that of its suspects; nil for none.
+-- Returns the head of an open lane in ms, and that of its suspects; nil for none. Also whether it has jobs of
+-- high or low priority.
 local function read_head(lane, indexes, keyed_lanes)
   local first = nil
   local suspect = nil
+  local has_other_priorities = false
   for part = 1, SUSPECTS do
     local head = nil
     if lane.is_keyed then
@@ -20,11 +22,13 @@ local function read_head(lane, indexes, keyed_lanes)
     elseif due and (not first or due < first) then
       first = due
     end
+    has_other_priorities = has_other_priorities or due and (part == HIGH or part == LOW)
   end
-  return first, suspect
+  return first, suspect, has_other_priorities
 end
 
--- Returns the heads of each lane as text, for the reply. `keyed_lanes` and `limits` are only used for lanes that have such.
+-- Returns the heads of each lane as text, for the reply, and sets its `first_due` and `first_suspect`.
+-- `keyed_lanes` and `limits` are only used for lanes that have such.
 local function read_heads(lanes, indexes, keyed_lanes, limits)
   local heads = {}
   for i, lane in ipairs(lanes) do
@@ -32,13 +36,14 @@ local function read_heads(lanes, indexes, keyed_lanes, limits)
     if not lane.group then
       heads[i] = '-'
     else
-      local first, suspect = read_head(lane, indexes, keyed_lanes)
+      local first, suspect, has_other_priorities = read_head(lane, indexes, keyed_lanes)
       if lane.limits and (first or suspect) then
         local from = limits.held_back(lane)
         first = first and math.max(first, from)
         suspect = suspect and math.max(suspect, from)
       end
-      heads[i] = (first and digits(first) or '-') .. (suspect and '/' .. digits(suspect) or '')
+      lane.first_due, lane.first_suspect = first, suspect
+      heads[i] = (has_other_priorities and '+' or '') .. (first and digits(first) or '-') .. (suspect and '/' .. digits(suspect) or '')
     end
   end
   return heads
@@ -46,7 +51,7 @@ end
 
 -- Publishes the heads of the lanes whose last due jobs this claim has taken, which saves other runners a claim. Lanes with
 -- limits or suspects need that claim anyway, and so do those next to a lane for keys.
-local function publish_drained(lanes, heads)
+local function publish_drained(lanes)
   local has_keyed_lane = {}
   for _, lane in ipairs(lanes) do
     if lane.is_keyed then
@@ -55,11 +60,11 @@ local function publish_drained(lanes, heads)
   end
 
   local drained = {}
-  for i, lane in ipairs(lanes) do
-    local due_ms = tonumber(heads[i])
+  for _, lane in ipairs(lanes) do
+    local due_ms = lane.first_due
     local is_plain = not lane.is_keyed and not lane.limits and not has_keyed_lane[lane.name]
-    if lane.claimed > 0 and is_plain and (heads[i] == '-' or due_ms and due_ms > NOW_MS) then
-      drained[#drained + 1] = lane.name .. ' ' .. heads[i]
+    if lane.claimed > 0 and is_plain and not lane.first_suspect and (not due_ms or due_ms > NOW_MS) then
+      drained[#drained + 1] = lane.name .. ' ' .. (due_ms and digits(due_ms) or '-')
     end
   end
 

@@ -4,8 +4,8 @@
 --- @include stage
 --- @include damaged
 
--- The part of a lane that has its suspects. The parts before it are the priorities.
-local SUSPECTS = 4
+-- The parts of a lane: its three priorities, and its suspects.
+local HIGH, LOW, SUSPECTS = 1, 3, 4
 
 -- An index with foreign data doesn't count as empty, so that a read finds the damage.
 local function is_part_empty(lanes, part)
@@ -20,9 +20,6 @@ end
 -- Returns the set of parts in which none of `lanes` has an entry. Most jobs have normal priority, so counting each other
 -- index saves several reads of it. One EXISTS would be cheaper, but a Redis user made for 0.5 can lack that permission.
 local function empty_parts(lanes)
-  local HIGH = 1
-  local LOW = 3
-
   local is_empty = {}
   for _, part in ipairs({ HIGH, LOW, SUSPECTS }) do
     is_empty[part] = is_part_empty(lanes, part)
@@ -74,7 +71,7 @@ local function new_due_indexes(lanes)
     keep_damaged(where, lane.name, due, member)
   end
 
-  -- `first_of` is that of the selection (sharing.lua). The first entries of an index are removed by rank, which is cheaper.
+  -- `first_of` is that of the selection (selection.lua). The first entries of an index are removed by rank, which is cheaper.
   function indexes.stage_removals(first_of)
     for key, list in pairs(leaving) do
       if first_of[key] == #list then

@@ -10,28 +10,17 @@ local function new_keyed_lanes(indexes)
   local keyed_lanes = { opened = opened }
 
   -- Pairs each lane for keys with the ordinary lane of its kind, which comes earlier in the request. If both have the same
-  -- settings, they are claimed as one: the lane for keys leaves the list of its group, and becomes `with_keys` of the other.
+  -- settings, they are claimed as one: the lane for keys `is_merged`, and becomes `with_keys` of the other.
   -- If not, the jobs of the ordinary lane are claimed only to get their keys.
-  function keyed_lanes.pair(open_lanes, groups)
-    for _, group in ipairs(groups) do
-      group.lanes = {}
-      group.plain_by_queue = {}
-    end
-
+  function keyed_lanes.pair(open_lanes)
     local by_name = {}
     for _, lane in ipairs(open_lanes) do
-      local group = lane.group
-      if not lane.is_keyed then
-        group.lanes[#group.lanes + 1] = lane
-        group.plain_by_queue[lane.queue] = lane
-      elseif group.plain_by_queue[lane.queue] then
-        group.plain_by_queue[lane.queue].with_keys = lane
-      else
-        group.lanes[#group.lanes + 1] = lane
-        local plain = by_name[lane.queue .. ':' .. lane.serves]
-        if plain then
-          plain.only_gets_keys = true
-        end
+      local plain = lane.is_keyed and by_name[lane.queue .. ':' .. lane.serves]
+      if plain and plain.group == lane.group then
+        plain.with_keys = lane
+        lane.is_merged = true
+      elseif plain then
+        plain.only_gets_keys = true
       end
       by_name[lane.name] = lane
     end
@@ -68,7 +57,7 @@ local function new_keyed_lanes(indexes)
     return all, (i - 1) / 2
   end
 
-  -- `read_next` of sharing.lua for a lane for keys, or for a pair of lanes.
+  -- `read_next` of selection.lua for a lane for keys, or for a pair of lanes.
   function keyed_lanes.read_next(lane, part, from, to, ask, counts)
     local skip = counts[lane] or 0
     if lane.is_keyed then

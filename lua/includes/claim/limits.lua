@@ -62,7 +62,7 @@ local function new_claim_limits(keyed_lanes)
     end
 
     for _, group in ipairs(groups) do
-      local lane = group.lanes[1]
+      local lane = group.first_lane
       if lane.limits then
         read_limits(group, lane)
       end

@@ -8,16 +8,14 @@
 --   name          `queue:kind`
 --   is_keyed      whether it is a lane for jobs with a key
 --   serves        its kind without the suffix of such a lane
---   settings      the argument from which the next four are read; each of them may be nil
---   turns         the weight of its kind
+--   settings      the argument from which the next three are read; each of them may be nil
 --   room          the most jobs of its kind in this claim
 --   cap           the most attempts of any job
 --   limits        the text of the limits over all runners
---   kind_slots    the slots that its kind holds on the runner
---   slots         those that the lane itself holds
+--   quota         how many jobs it gives before any lane gives more than its quota
 --   claimed       how many of its jobs this claim has leased
 local function read_claim_lane(arguments, number)
-  local queue, kind, settings, kind_slots, slots = arguments.texts(5)
+  local queue, kind, settings, quota = arguments.texts(4)
   local leasing = leasing_lane(queue, kind, settings)
   local is_keyed = string.sub(kind, -2) == KEYED
   local keys_before = GLOBALS + 4 * (number - 1)
@@ -34,15 +32,13 @@ local function read_claim_lane(arguments, number)
     is_keyed = is_keyed,
     serves = is_keyed and string.sub(kind, 1, -3) or kind,
     settings = settings,
-    kind_slots = tonumber(kind_slots),
-    slots = tonumber(slots),
+    quota = tonumber(quota),
     claimed = 0,
   }
 
   if string.find(settings, ' ', 1, true) then
-    local max, weight, room, cap, limits = string.match(settings, '^(%d+) (%d+) (%S+) (%S+)(.*)$')
+    local max, room, cap, limits = string.match(settings, '^(%d+) (%S+) (%S+)(.*)$')
     lane.max = max
-    lane.turns = tonumber(weight)
     lane.room = tonumber(room)
     lane.cap = tonumber(cap)
     lane.limits = limits ~= '' and limits or nil

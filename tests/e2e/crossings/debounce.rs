@@ -7,8 +7,8 @@ use hourhand_core::job::{DueTime, JobState, JobView, MarkChanges, NewJob, OnConf
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
-    ClaimRequest, EnqueueDisposition, HeldSlots, IdRetention, JobRef, Lane, LaneClaimRequest,
-    Retention, RunnerInfo, SessionId, Settlement, Store,
+    ClaimRequest, EnqueueDisposition, IdRetention, JobRef, Lane, LaneClaimRequest, Retention,
+    RunnerInfo, SessionId, Settlement, Store,
 };
 use tokio::runtime::Runtime;
 
@@ -109,7 +109,6 @@ impl Site {
             suspect: false,
             first_token: 1,
             beat: 0,
-            held: HeldSlots::default(),
         };
         let held = self
             .io

@@ -9,7 +9,7 @@ use hourhand_core::job::{NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
-    ClaimJobs, ClaimRequest, CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, HeldSlots, Lane,
+    ClaimJobs, ClaimRequest, CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, Lane,
     LaneClaimRequest, SessionId,
 };
 
@@ -76,7 +76,6 @@ async fn claim(store: &RedisStore, kind: &str) -> Vec<hourhand_store::ClaimedJob
         suspect: true,
         first_token: 1,
         beat: 0,
-        held: HeldSlots::default(),
     };
     store.claim(&request).await.expect("claimed").jobs
 }

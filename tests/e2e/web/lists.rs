@@ -8,8 +8,8 @@ use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{ConcurrencyKey, DueTime, MarkChanges, NewJob, Priority};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
-    AttemptDetails, ClaimRequest, HeldSlots, IdRetention, Lane, LaneClaimRequest, Retention,
-    SessionId, Settlement, Store,
+    AttemptDetails, ClaimRequest, IdRetention, Lane, LaneClaimRequest, Retention, SessionId,
+    Settlement, Store,
 };
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -108,7 +108,6 @@ impl Site {
                 suspect: false,
                 first_token: self.token.replace(self.token.get() + 100),
                 beat: 0,
-                held: HeldSlots::default(),
             };
             let claimed = self
                 .io

@@ -13,9 +13,9 @@ use hourhand_core::job::{JobState, JobView, Mark, MarkChanges, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
-    AttemptDetails, BATCH_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeartbeatReply, HeldSlots,
-    IdRetention, JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, LostRunner,
-    Retention, RunnerInfo, SessionId, SettleReply, Settlement, Store,
+    AttemptDetails, BATCH_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeartbeatReply, IdRetention,
+    JobListQuery, JobRef, Lane, LaneClaimRequest, Lease, ListedLease, LostRunner, Retention,
+    RunnerInfo, SessionId, SettleReply, Settlement, Store,
 };
 
 /// The namespace of a fixture's first store.
@@ -243,7 +243,6 @@ impl<'a> ManualRunner<'a> {
         ClaimRequest {
             session: self.session.clone(),
             lanes,
-            held: HeldSlots::default(),
             due_max,
             ahead_max: 0,
             look_ahead_ms: 0,

@@ -68,11 +68,9 @@ macro_rules! conformance {
                 prefetch_claims_only_jobs_due_within_the_look_ahead
                 priorities_are_strict_over_all_lanes
                 a_retry_keeps_its_priority
-                lanes_take_turns
-                kinds_take_turns_whatever_their_queues
+                lanes_give_their_quotas_and_fill_the_rest_in_equal_parts
+                a_claim_tells_which_lanes_have_jobs_of_other_priorities
                 claim_ignores_unrequested_lanes
-                a_kind_has_as_many_turns_as_its_weight
-                a_free_slot_goes_to_the_kind_and_then_the_queue_that_holds_the_fewest
                 of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for
                 no_job_has_more_attempts_than_the_cap
                 two_sessions_never_get_the_same_job

@@ -16,9 +16,9 @@ use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
     ClaimJobs, ClaimRequest, ClaimedJob, CountJobs, EnqueueDisposition, EnqueueJobs, ExamineStore,
-    HandlerStateStore, HeldSlots, IdRetention, Lane, LaneClaimRequest, ManageQueues, PruneJobs,
-    RepairStore, Retention, RetentionInForce, RunnerSessionStore, SessionId, SettleJobs,
-    SettleReply, Settlement, Store, StoreError, WakeSignal, WakeSignalSource,
+    HandlerStateStore, IdRetention, Lane, LaneClaimRequest, ManageQueues, PruneJobs, RepairStore,
+    Retention, RetentionInForce, RunnerSessionStore, SessionId, SettleJobs, SettleReply,
+    Settlement, Store, StoreError, WakeSignal, WakeSignalSource,
 };
 
 use crate::record::{PAYLOAD, damage_record};
@@ -71,7 +71,6 @@ pub(crate) fn claim_of(
         suspect: true,
         first_token,
         beat: 0,
-        held: HeldSlots::default(),
     }
 }
 

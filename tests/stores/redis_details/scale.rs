@@ -15,9 +15,8 @@ use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
     AttemptDetails, BATCH_MAX, ChangeJobs, ClaimJobs, ClaimRequest, CountJobs, EnqueueJobs,
-    FindJobs, HeldSlots, IdRetention, JobChange, JobListQuery, JobRef, Lane, LaneClaimRequest,
-    ManageQueues, PruneJobs, RepairStore, Retention, RetentionInForce, SessionId, SettleJobs,
-    Settlement,
+    FindJobs, IdRetention, JobChange, JobListQuery, JobRef, Lane, LaneClaimRequest, ManageQueues,
+    PruneJobs, RepairStore, Retention, RetentionInForce, SessionId, SettleJobs, Settlement,
 };
 
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -135,7 +134,6 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
             suspect: true,
             first_token: (round * BATCH_MAX) as u64,
             beat: 0,
-            held: HeldSlots::default(),
         };
         let claimed = store.claim(&request).await.expect("claimed");
         let run = AttemptDetails {
@@ -357,7 +355,6 @@ async fn measure_redis_cpu_time_per_job() {
             suspect: true,
             first_token: round * batch,
             beat: 0,
-            held: HeldSlots::default(),
         };
         pending.push(store.claim(&request).await.expect("claimed"));
     }

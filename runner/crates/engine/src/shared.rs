@@ -9,6 +9,7 @@ pub(crate) mod claim_limits;
 pub(crate) mod claim_stagger;
 pub(crate) mod fleet_share;
 pub(crate) mod guest_job;
+pub(crate) mod held_slots;
 pub(crate) mod in_flight;
 pub(crate) mod lane_watcher;
 pub(crate) mod lanes;

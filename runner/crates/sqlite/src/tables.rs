@@ -1,7 +1,6 @@
 //! Reads and writes of the tables that several store calls share.
 
 pub(crate) mod batches;
-pub(crate) mod fair_share;
 pub(crate) mod finish;
 pub(crate) mod gates;
 pub(crate) mod holders;

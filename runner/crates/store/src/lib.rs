@@ -50,7 +50,6 @@ pub use self::work::claim::{
     LaneClaimRequest, LaneNextDue, Lease, StartRateLimit, ThroughputLimits,
 };
 pub use self::work::enqueue_reply::{EnqueueDisposition, EnqueueReply};
-pub use self::work::held_slots::HeldSlots;
 pub use self::work::logs::{AttemptLog, LogWrite};
 pub use self::work::outbox_rows::ApplyOutboxRows;
 pub use self::work::recovery::{JobRestoreOutcome, ListedLease, LostRunner, ReclaimCounts};

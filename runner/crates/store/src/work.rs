@@ -3,7 +3,6 @@
 pub(crate) mod claim;
 pub mod continuity;
 pub(crate) mod enqueue_reply;
-pub(crate) mod held_slots;
 pub mod logs;
 pub mod outbox_rows;
 pub mod recovery;

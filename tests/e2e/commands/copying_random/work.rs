@@ -9,9 +9,8 @@ use hourhand_core::names::JobId;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_handlers::canary::{self, CanariesRecord, Canary, CanaryRamp, CanaryVersions};
 use hourhand_store::{
-    AttemptDetails, ClaimRequest, EnqueueDisposition, HeldSlots, IdRetention, JobAmendment,
-    JobChange, Lane, LaneClaimRequest, Retention, SessionId, SettleReply, Settlement,
-    StoredApiToken,
+    AttemptDetails, ClaimRequest, EnqueueDisposition, IdRetention, JobAmendment, JobChange, Lane,
+    LaneClaimRequest, Retention, SessionId, SettleReply, Settlement, StoredApiToken,
 };
 use serde_json::json;
 
@@ -234,7 +233,6 @@ impl World {
             suspect: true,
             first_token: 1,
             beat: 0,
-            held: HeldSlots::default(),
         };
         let claimed = store.claim(&request).await.expect("a claim");
         for job in claimed.jobs {

@@ -10,7 +10,7 @@ use hourhand_store::{
     StartRateLimit,
 };
 
-use self::shares::{EligibleJobs, KindQuota, KindQuotas, PickedJobs};
+use self::shares::{EligibleJobs, KindQuotas, PickedJobs};
 use super::coverage::StoreRule;
 use super::gates::GateId;
 use super::job::{ActiveLease, JobPhase, ModelJob, has_same_visible_fields};
@@ -222,11 +222,10 @@ impl StoreModel {
             let slots = self.free_slots(lane_request);
             let starts = self.free_starts(lane_request, now_us);
             let requested = lane_request.kind_max.map_or(usize::MAX, |max| max as usize);
-            let quota = KindQuota {
-                left: requested.min(slots).min(starts),
-                weight: lane_request.weight as usize,
-            };
-            quotas.insert(lane_request.lane.kind.clone(), quota);
+            quotas.insert(
+                lane_request.lane.kind.clone(),
+                requested.min(slots).min(starts),
+            );
 
             let has_due = candidates.iter().any(|job| {
                 job.lane_request.lane == lane_request.lane && job.start_ms <= now_us / 1_000
@@ -281,7 +280,7 @@ impl StoreModel {
             postponed: postponed_due,
         };
         let available = eligible(&candidates, |job| job.start_ms <= now_ms);
-        self.check_shares(open_lanes, &mut quotas, &available, &picked, due_max, true)
+        self.check_shares(open_lanes, &mut quotas, &available, &picked, due_max)
             .context("the due jobs")?;
 
         let picked = PickedJobs {
@@ -298,7 +297,6 @@ impl StoreModel {
             &available,
             &picked,
             request.ahead_max,
-            false,
         )
         .context("the prefetched jobs")
     }
@@ -496,13 +494,19 @@ impl StoreModel {
         let expected = LaneNextDue {
             due_ms: first_start_ms(false),
             suspect_ms: first_start_ms(true),
+            may_have_other_priorities: candidates.iter().any(|job| {
+                job.lane_request.lane == lane_request.lane
+                    && !job.is_suspect
+                    && job.priority != Priority::Normal
+            }),
         };
 
         // With a rate, every time until the next millisecond means now.
         let floor_ms = if rate.is_some() { now_ms + 1 } else { 0 };
         let rounded = |at_ms: Option<u64>| at_ms.map(|ms| ms.max(floor_ms));
         let is_same = rounded(actual.due_ms) == rounded(expected.due_ms)
-            && rounded(actual.suspect_ms) == rounded(expected.suspect_ms);
+            && rounded(actual.suspect_ms) == rounded(expected.suspect_ms)
+            && (actual.may_have_other_priorities || !expected.may_have_other_priorities);
         ensure!(
             is_same,
             "{:?} has {actual:?}, expected {expected:?}",

@@ -12,8 +12,8 @@ use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, HeldSlots, JobListQuery, JobRef, Lane, LaneClaimRequest,
-    ListedLease, LogWrite, Retention,
+    BATCH_MAX, ClaimRequest, ClaimedJob, JobListQuery, JobRef, Lane, LaneClaimRequest, ListedLease,
+    LogWrite, Retention,
 };
 
 use super::actors::SimulatedActors;
@@ -215,14 +215,12 @@ pub(super) fn random_retention(random: &mut XorshiftRng) -> Retention {
 
 /// The settings of a claim that all lanes of a kind share.
 struct KindPolicy {
-    weight: u32,
     kind_max: Option<u32>,
     attempts_cap: Option<u32>,
 }
 
 fn random_policy(random: &mut XorshiftRng) -> KindPolicy {
     KindPolicy {
-        weight: random.pick(&[1, 1, 2, 3]),
         kind_max: random.once_in(2).then(|| random.pick(&[0, 1, 2, 5])),
         attempts_cap: random.once_in(2).then(|| random.pick(&[1, 3])),
     }
@@ -257,7 +255,7 @@ fn random_lane_requests(
         let mut request = LaneClaimRequest::new(lane, max_attempts);
         if uses_policies && let Some(index) = kind_index {
             let policy = &policies[index];
-            request.weight = policy.weight;
+            request.quota = random.pick(&[0, 1, 2, 5]);
             request.kind_max = policy.kind_max;
             request.attempts_cap = policy.attempts_cap;
         }
@@ -284,7 +282,6 @@ fn random_claim(
         suspect: random.below(3) > 0,
         first_token: runner.next_token,
         beat: 0,
-        held: HeldSlots::default(),
     };
 
     if actors.uses_all_features {

@@ -1,11 +1,9 @@
 //! Claiming: order, fair shares, exactness, and never early.
 
-use std::collections::HashSet;
-
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimJobs, ClaimReply, ClaimRequest, CountJobs, HeldSlots, Lane,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimJobs, ClaimReply, ClaimRequest, CountJobs, Lane,
     LaneClaimRequest, SessionId, Store, StoreError,
 };
 
@@ -205,162 +203,72 @@ pub async fn a_retry_keeps_its_priority<B: Fixture>(fixture: B) {
     assert_eq!(hand.claim_one("a").await.job.id, high.job.id);
 }
 
-pub async fn lanes_take_turns<B: Fixture>(fixture: B) {
+pub async fn lanes_give_their_quotas_and_fill_the_rest_in_equal_parts<B: Fixture>(fixture: B) {
+    const KINDS: [&str; 4] = ["few", "a", "nothing", "b"];
     let store = fixture.store();
-    enqueue_all(store, &vec![job("backlog"); 400]).await;
-    enqueue_all(store, &vec![job("few"); 10]).await;
-    enqueue_all(store, &vec![job("one"); 1]).await;
-    let mut hand = ManualRunner::new(store, "s");
-    let got = hand.claim(&["backlog", "few", "one"], 60).await;
-    let of = |kind: &str| got.iter().filter(|c| c.job.kind.as_str() == kind).count();
-    assert_eq!(
-        (of("backlog"), of("few"), of("one")),
-        (49, 10, 1),
-        "what a lane does not use goes to the others"
-    );
-    let first: HashSet<&str> = got[..3].iter().map(|c| c.job.kind.as_str()).collect();
-    assert_eq!(
-        first.len(),
-        3,
-        "the first of each lane are the first of all"
-    );
-    let got = hand.claim(&["backlog", "nothing"], 9).await;
-    assert_eq!(got.len(), 9);
+    for (kind, count) in [("few", 3), ("a", 200), ("b", 200)] {
+        enqueue_all(store, &vec![job(kind); count]).await;
+    }
+    let urgent = NewJob {
+        priority: Priority::High,
+        ..job("b")
+    };
+    enqueue_all(store, &vec![urgent; 4]).await;
+
+    let mut runner = ManualRunner::new(store, "s");
+    for (quotas, due_max, expected) in [
+        // Urgent jobs go first, whatever their quota.
+        ([0, 10, 0, 0], 10, [0, 6, 0, 4]),
+        ([1, 2, 0, 7], 10, [1, 2, 0, 7]),
+        ([0, 0, 0, 1], 1, [0, 0, 0, 1]),
+        ([20, 2, 20, 8], 50, [2, 21, 0, 27]),
+        ([0, 0, 9, 0], 9, [0, 5, 0, 4]),
+        ([0, 8, 0, 8], 10, [0, 8, 0, 2]),
+    ] {
+        let mut request = runner.request(&KINDS, due_max);
+        for (claim, quota) in request.lanes.iter_mut().zip(quotas) {
+            claim.quota = quota;
+        }
+
+        let jobs = runner.send(request).await.jobs;
+        let count_of = |kind| jobs.iter().filter(|job| job.lane == lane(kind)).count();
+        assert_eq!(KINDS.map(count_of), expected, "{quotas:?}");
+    }
 }
 
-pub async fn kinds_take_turns_whatever_their_queues<B: Fixture>(fixture: B) {
+pub async fn a_claim_tells_which_lanes_have_jobs_of_other_priorities<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let queues: Vec<String> = (0..10).map(|i| format!("q{i}")).collect();
-    let of = |queue: &String| NewJob {
-        queue: name(queue),
-        ..job("wide")
-    };
-    let wide: Vec<NewJob> = queues
-        .iter()
-        .flat_map(|queue| vec![of(queue); 20])
-        .collect();
-    enqueue_all(store, &wide).await;
-    enqueue_all(store, &vec![job("narrow"); 50]).await;
-    let mut hand = ManualRunner::new(store, "s");
-    let lane_of = |queue: &String, kind| {
-        LaneClaimRequest::new(
-            Lane {
-                queue: name(queue),
-                kind: name(kind),
-            },
-            5,
-        )
-    };
-    let mut lanes: Vec<LaneClaimRequest> =
-        queues.iter().map(|queue| lane_of(queue, "wide")).collect();
-    lanes.push(lane_of(&"narrow".to_owned(), "narrow"));
-    for (ask, narrow, each) in [(40, 20, 2), (2, 1, 0), (40, 20, 2), (100, 9, 9)] {
-        let request = ClaimRequest {
-            lanes: lanes.clone(),
-            ..hand.request(&[], ask)
+    for (kind, priority) in [
+        ("high", Priority::High),
+        ("normal", Priority::Normal),
+        ("low", Priority::Low),
+    ] {
+        let later = NewJob {
+            priority,
+            due: DueTime::In(3_600_000),
+            ..job(kind)
         };
-        let got = hand.send(request).await.jobs;
-        assert_eq!(got.len(), ask);
-        let first: HashSet<&str> = got[..2].iter().map(|c| c.job.kind.as_str()).collect();
-        assert_eq!(first.len(), 2, "each kind has its turn before any has two");
-        let of_queue = |queue: &str| got.iter().filter(|c| c.job.queue.as_str() == queue).count();
-        assert_eq!(
-            of_queue("narrow"),
-            narrow,
-            "of {ask}: what a kind does not use goes to the others"
-        );
-        for queue in &queues {
-            let got = of_queue(queue);
-            assert!(
-                (each..=each + 1).contains(&got),
-                "{got} of {queue} among {ask}"
+        enqueue_all(store, &[job(kind), job(kind), later]).await;
+    }
+
+    let mut runner = ManualRunner::new(store, "s");
+    // A claim from one lane may take another path.
+    for kinds in [
+        &["high", "normal", "low"][..],
+        &["high"],
+        &["normal"],
+        &["low"],
+    ] {
+        let request = runner.request(kinds, 1);
+        let heads = runner.send(request).await.heads;
+        for (kind, head) in kinds.iter().zip(heads) {
+            assert!(head.due_ms.is_some());
+            assert_eq!(
+                head.may_have_other_priorities,
+                *kind != "normal",
+                "{kind} of {kinds:?}"
             );
         }
-    }
-}
-
-pub async fn a_free_slot_goes_to_the_kind_and_then_the_queue_that_holds_the_fewest<B: Fixture>(
-    fixture: B,
-) {
-    let store = fixture.store();
-    let lanes = [("a1", "a"), ("a2", "a"), ("b", "b")].map(|(queue, kind)| Lane {
-        queue: name(queue),
-        kind: name(kind),
-    });
-    let jobs_in = |lane: &Lane, priority, count| {
-        let new = NewJob {
-            queue: lane.queue.clone(),
-            priority,
-            ..job(lane.kind.as_str())
-        };
-        vec![new; count]
-    };
-    for lane in &lanes {
-        enqueue_all(store, &jobs_in(lane, Priority::Normal, 100)).await;
-    }
-    enqueue_all(store, &jobs_in(&lanes[0], Priority::High, 3)).await;
-
-    let mut request = ManualRunner::new(store, "s").request(&[], 0);
-    request.lanes = lanes
-        .iter()
-        .map(|lane| LaneClaimRequest::new(lane.clone(), 5))
-        .collect();
-
-    for (held_by_lane, weight_of_b, free, expected) in [
-        // The three urgent jobs go first, whatever their kind holds.
-        ([90, 0, 0], 1, 10, [3, 0, 7]),
-        ([90, 0, 0], 1, 10, [0, 0, 10]),
-        ([900, 0, 899], 1, 1, [0, 0, 1]),
-        ([20, 0, 90], 1, 10, [0, 10, 0]),
-        ([4, 0, 0], 1, 20, [2, 6, 12]),
-        ([5, 5, 20], 3, 18, [1, 1, 16]),
-    ] {
-        let mut held = HeldSlots::default();
-        for (lane, count) in lanes.iter().zip(held_by_lane) {
-            for _ in 0..count {
-                held.add(&lane.kind, &lane.queue);
-            }
-        }
-        request.lanes[2].weight = weight_of_b;
-        request.due_max = free;
-        request.first_token += 100;
-        request.held = held;
-
-        let reply = store.claim(&request).await;
-        let jobs = reply.expect("an answer").jobs;
-        let count_in = |lane: &Lane| jobs.iter().filter(|job| job.lane == *lane).count();
-        assert_eq!(lanes.each_ref().map(count_in), expected, "{held_by_lane:?}");
-    }
-}
-
-pub async fn a_kind_has_as_many_turns_as_its_weight<B: Fixture>(fixture: B) {
-    let store = fixture.store();
-    for kind in ["heavy", "light", "few"] {
-        enqueue_all(store, &vec![job(kind); if kind == "few" { 2 } else { 100 }]).await;
-    }
-    let mut hand = ManualRunner::new(store, "s");
-    let mut request = hand.request(&["light", "heavy", "few"], 42);
-    request.lanes[1].weight = 4;
-    let got = hand.send(request.clone()).await.jobs;
-    let of = |kind: &str| got.iter().filter(|c| c.job.kind.as_str() == kind).count();
-    assert_eq!(
-        (of("heavy"), of("light"), of("few")),
-        (32, 8, 2),
-        "what one does not use goes by weight as well"
-    );
-    let first: Vec<&str> = got[..6].iter().map(|c| c.job.kind.as_str()).collect();
-    assert_eq!(first, ["light", "heavy", "heavy", "heavy", "heavy", "few"]);
-    for (ask, heavy) in [(1, 0), (3, 2), (5, 4), (11, 8)] {
-        let request = ClaimRequest {
-            due_max: ask,
-            ..next_of(&mut hand, &request)
-        };
-        let got = hand.send(request).await.jobs;
-        let got_heavy = got
-            .iter()
-            .filter(|c| c.job.kind.as_str() == "heavy")
-            .count();
-        assert_eq!((got.len(), got_heavy), (ask, heavy));
     }
 }
 

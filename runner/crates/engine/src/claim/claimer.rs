@@ -8,8 +8,8 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, HeldSlots, Lane,
-    LaneClaimRequest, StoreError,
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, Lane, LaneClaimRequest,
+    StoreError,
 };
 use hourhand_util::loop_monitor::LoopProgressReporter;
 
@@ -27,7 +27,6 @@ use crate::shared::earliest;
 use crate::shared::fleet_share::FleetShareLimiter;
 use crate::shared::in_flight::{ClaimCapacity, InFlightJobs};
 use crate::shared::lane_watcher::DueLaneWatcher;
-use crate::shared::lanes::fairness::sort_by_held_slots;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::served::databases::WritingJobCounts;
 use crate::shared::shutdown::ShutdownSignal;
@@ -77,7 +76,7 @@ struct LaneListReadTiming {
 
 /// What the claimer does after it has checked its lanes and capacity.
 enum ClaimerNextStep {
-    Claim(Vec<LaneClaimRequest>, HeldSlots),
+    Claim(Vec<LaneClaimRequest>),
     Wait(ClaimerWait),
 }
 
@@ -228,8 +227,8 @@ impl JobClaimer {
             None => 0,
         };
 
-        let (lanes, held) = match self.select_lanes(&mut capacity, horizon_ms, look_ahead_ms) {
-            ClaimerNextStep::Claim(lanes, held) => (lanes, held),
+        let lanes = match self.select_lanes(&mut capacity, horizon_ms, look_ahead_ms) {
+            ClaimerNextStep::Claim(lanes) => lanes,
             ClaimerNextStep::Wait(ClaimerWait::UntilDue(_)) if self.has_backlog => {
                 // Nothing is due any more: the next jobs can be prefetched.
                 self.has_backlog = false;
@@ -238,7 +237,7 @@ impl JobClaimer {
             ClaimerNextStep::Wait(_)
                 if capacity.due > 0 && self.reporter.next_probe_in().is_zero() =>
             {
-                (vec![self.probe_lane()], HeldSlots::default())
+                vec![self.probe_lane()]
             }
             ClaimerNextStep::Wait(wait) => return wait,
         };
@@ -252,7 +251,6 @@ impl JobClaimer {
             first_token: 0,
             beat: 0,
             lanes,
-            held,
         };
 
         // Payloads can take long over a slow link.
@@ -310,21 +308,29 @@ impl JobClaimer {
             snapshot: &lane_watcher.served.registry.snapshot(),
             in_flight: &self.in_flight,
         });
-        let mut selection = lanes.select_lanes(CLAIM_LANES_MAX, |kind| {
+        let max_jobs = |kind: &Name| {
             let limit = match limits.max_jobs.get(kind) {
                 Some(limit) => *limit,
                 None => kind_limit(kind)?,
             };
             ((limit as usize) < claim_max).then_some(limit)
-        });
-        drop(lanes);
+        };
 
+        let held = self.in_flight.held_slots();
+        let woken = lanes.wake_backlogs(capacity.due.min(BATCH_MAX), &held, max_jobs);
+        let mut selection = lanes.select_lanes(CLAIM_LANES_MAX, max_jobs);
         if !selection.lanes.is_empty() {
-            let held = self.in_flight.held_slots();
-            sort_by_held_slots(&mut selection.lanes, &held);
+            lanes.sort_by_held_slots(&mut selection.lanes, &held);
             limits.restrict_claim(capacity, &mut selection.lanes);
-            return ClaimerNextStep::Claim(selection.lanes, held);
+            lanes.assign_quotas(
+                &mut selection.lanes,
+                capacity.due.min(BATCH_MAX),
+                &held,
+                &woken,
+            );
+            return ClaimerNextStep::Claim(selection.lanes);
         }
+        drop(lanes);
 
         let has_suspects = lane_watcher.lanes().has_suspects();
         // With a limited share, due jobs are left to other runners on purpose.
@@ -448,6 +454,7 @@ impl JobClaimer {
 
         let mut lanes = self.lane_watcher.lanes();
         lanes.count_claimed_jobs(&claimed.jobs);
+        lanes.count_short_jobs(&claimed.jobs, |kind| self.in_flight.is_short(kind));
         let allows_suspect = request.suspect && !claimed.jobs.iter().any(ClaimedJob::is_suspect);
         lanes.on_claim_reply(
             &request.lanes,

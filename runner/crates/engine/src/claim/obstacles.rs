@@ -331,10 +331,7 @@ mod tests {
             now_us,
             answered_us: now_us,
             next_due_ms: None,
-            heads: vec![LaneNextDue {
-                due_ms,
-                suspect_ms: None,
-            }],
+            heads: vec![LaneNextDue::of_any_priority(due_ms)],
             damaged: 0,
             beat: 1,
         }

@@ -10,7 +10,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_handlers::schedule::ScheduleSlot;
 use hourhand_store::{
-    CLAIM_LANES_MAX, ClaimRequest, HeldSlots, JobListQuery, Lane, LaneClaimRequest, LaneNextDue,
+    CLAIM_LANES_MAX, ClaimRequest, JobListQuery, Lane, LaneClaimRequest, LaneNextDue,
     QueueSelection, StoreError,
 };
 
@@ -178,7 +178,6 @@ impl IdleDetector {
                 suspect: false,
                 first_token: 0,
                 beat: 0,
-                held: HeldSlots::default(),
             };
 
             let heads = self.store_handle.store.claim(&empty_claim).await?.heads;

@@ -161,6 +161,12 @@ pub(crate) fn may_still_start(executor: &JobExecutor, job: &ActiveJob) -> bool {
 
 /// Frees the job's slot, and counts the memory that its log and outcome use until it is settled.
 fn free_slot(executor: &JobExecutor, job: &ActiveJob, settlement: &Settlement) {
+    if let Some(run) = &settlement.run {
+        executor
+            .in_flight
+            .record_attempt(&job.job.kind, run.duration_us);
+    }
+
     let outcome_bytes = job.log.bytes() + settlement_bytes(settlement);
     executor.in_flight.free_slot(job.token(), outcome_bytes);
 }

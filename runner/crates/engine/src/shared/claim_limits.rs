@@ -37,8 +37,8 @@ pub(crate) struct OversubscribedServer {
 }
 
 impl ClaimLimits {
-    /// Cuts a claim down to the capacity of oversubscribed servers, and sorts their lanes. The
-    /// store then picks jobs by priority, and otherwise in the lanes' order.
+    /// Cuts a claim down to the capacity of oversubscribed servers, and sorts their lanes. Their
+    /// order then decides among kinds that hold equally many slots.
     pub(crate) fn restrict_claim(
         &self,
         capacity: &mut ClaimCapacity,

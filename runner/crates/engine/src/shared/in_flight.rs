@@ -13,12 +13,13 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_fleet::work::KindSlotUsage;
 use hourhand_sandbox::AttemptStopReason;
-use hourhand_store::{ClaimedJob, HeldSlots, Settlement};
+use hourhand_store::{ClaimedJob, Settlement};
 use hourhand_telemetry::metrics::RunnerSlotCounts;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::active_job::ActiveJob;
+use super::held_slots::HeldSlots;
 use super::slot_reserve::SlotReserve;
 
 #[cfg(test)]
@@ -27,6 +28,9 @@ mod tests;
 /// Claims pause while unsettled jobs and their outcomes use this much memory, in bytes: an outage
 /// must not exhaust memory.
 const UNSETTLED_BYTES_MAX: usize = 64 << 20;
+/// A kind is *short* while its recent attempts take less than this on average, in microseconds. Its jobs may take more than
+/// their share of the slots, because they give them back so soon.
+const SHORT_ATTEMPT_US: u64 = 10_000;
 
 /// The stage of a job in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +71,8 @@ struct InFlightTable {
     unsettled_bytes: usize,
     /// The prefetched and running jobs.
     active: HeldSlots,
+    /// By kind: the moving average of the durations of attempts, in microseconds.
+    attempt_us: HashMap<Name, u64>,
     reserve: SlotReserve,
     /// Whether any job's record number has changed since its claim.
     any_renumbered: bool,
@@ -155,6 +161,21 @@ impl InFlightJobs {
     /// The prefetched and running jobs of all kinds and queues.
     pub(crate) fn held_slots(&self) -> HeldSlots {
         self.table.lock().active.clone()
+    }
+
+    pub(crate) fn record_attempt(&self, kind: &Name, duration_us: u64) {
+        let mut table = self.table.lock();
+        let average_us = table.attempt_us.entry(kind.clone()).or_insert(duration_us);
+        *average_us = (7 * *average_us + duration_us) / 8;
+    }
+
+    /// See [`SHORT_ATTEMPT_US`]. False before a kind's first attempt has ended.
+    pub(crate) fn is_short(&self, kind: &Name) -> bool {
+        let table = self.table.lock();
+        table
+            .attempt_us
+            .get(kind)
+            .is_some_and(|us| *us < SHORT_ATTEMPT_US)
     }
 
     pub(crate) fn set_reserve(&self, reserve: SlotReserve) {

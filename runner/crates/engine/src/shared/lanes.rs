@@ -16,7 +16,9 @@ use self::fairness::KindTurns;
 use super::claim_stagger::ClaimStagger;
 use super::earliest;
 
+mod backlogs;
 pub(crate) mod fairness;
+mod quotas;
 #[cfg(test)]
 mod tests;
 
@@ -55,6 +57,8 @@ struct KindLanes {
     due: VecDeque<Name>,
     /// The same for unchecked lanes.
     unchecked: VecDeque<Name>,
+    /// The queues whose lanes rest, the one that has rested longest first.
+    resting: VecDeque<Name>,
     /// Alternates between due and unchecked lanes, so that neither starve the others.
     prefers_unchecked: bool,
     /// Claimed jobs divided by the weight, kept close to the other kinds' values. The kind with the
@@ -63,7 +67,7 @@ struct KindLanes {
     turns: KindTurns,
 }
 
-/// The settings of a kind's handler that a claim sends to the store.
+/// The settings of a kind's handler that claims need.
 #[derive(Debug, Clone, Copy)]
 struct KindClaimSettings {
     max_attempts: u32,
@@ -79,6 +83,8 @@ enum LaneDueState {
     Unchecked,
     /// Jobs are due.
     Due,
+    /// It has a backlog of short jobs, and waits for its turn: see [`backlogs`].
+    Resting,
     /// The first job is due at `due_ms`, and this runner checks at `check_ms`: see [`ClaimStagger`].
     Later { due_ms: u64, check_ms: u64 },
     /// No job waits there.
@@ -150,7 +156,7 @@ impl LaneScheduler {
                     // As if a job were signalled, so that another claim follows this one.
                     Some(LaneDueState::Claiming(_)) if recheck => LaneDueState::Claiming(Some(0)),
                     // A claim checks a due lane anyway.
-                    Some(LaneDueState::Due) => LaneDueState::Due,
+                    Some(LaneDueState::Due | LaneDueState::Resting) => LaneDueState::Due,
                     Some(state) if !recheck => *state,
                     _ => LaneDueState::Unchecked,
                 };
@@ -211,7 +217,9 @@ impl LaneScheduler {
                 self.set_state(lane, LaneDueState::Later { due_ms, check_ms })
             }
             // Jobs of another priority may be due: a claim will show it.
-            LaneDueState::Unchecked => self.set_state(lane, LaneDueState::Due),
+            LaneDueState::Unchecked | LaneDueState::Resting => {
+                self.set_state(lane, LaneDueState::Due)
+            }
         }
         true
     }
@@ -233,6 +241,14 @@ impl LaneScheduler {
         if let LaneDueState::Later { check_ms, .. } = old_state {
             self.planned_checks
                 .remove(&PlannedLaneCheck::new(lane, check_ms));
+        }
+        if old_state == LaneDueState::Resting
+            && let Some(index) = kind.resting.iter().position(|queue| *queue == lane.queue)
+        {
+            kind.resting.remove(index);
+        }
+        if matches!(new_state, LaneDueState::Later { .. } | LaneDueState::Empty) {
+            kind.turns.short_jobs_in_a_row.remove(&lane.queue);
         }
         kind.index_lane(lane, new_state, &mut self.planned_checks);
     }
@@ -265,7 +281,10 @@ impl LaneScheduler {
             kind.due.retain(|queue| *queue != lane.queue);
         }
 
-        if matches!(state, Some(LaneDueState::Later { .. } | LaneDueState::Due)) {
+        if matches!(
+            state,
+            Some(LaneDueState::Later { .. } | LaneDueState::Due | LaneDueState::Resting)
+        ) {
             let new_state = match next_ms {
                 Some(due_ms) => self.state_for_later_job(lane, due_ms),
                 None => LaneDueState::Empty,
@@ -305,7 +324,7 @@ impl LaneScheduler {
 
     /// Whether jobs are due.
     pub(crate) fn has_due(&self) -> bool {
-        self.kinds.values().any(|kind| !kind.due.is_empty())
+        self.kinds.values().any(KindLanes::has_due)
     }
 
     /// Whether suspects wait until the one in flight has ended.
@@ -320,7 +339,7 @@ impl LaneScheduler {
 
     /// Whether all lanes are checked, and no job is known to wait in them.
     pub(crate) fn are_empty(&self) -> bool {
-        let has_none = |kind: &KindLanes| kind.due.is_empty() && kind.unchecked.is_empty();
+        let has_none = |kind: &KindLanes| !kind.has_due() && kind.unchecked.is_empty();
         self.planned_checks.is_empty()
             && self.lanes_with_suspects.is_empty()
             && self.kinds.values().all(has_none)
@@ -352,7 +371,13 @@ impl LaneScheduler {
 
             let state = match next_due_ms {
                 None => LaneDueState::Empty,
-                Some(due_ms) if due_ms <= horizon_ms => LaneDueState::Due,
+                Some(due_ms) if due_ms <= horizon_ms => {
+                    if signalled_ms.is_none() && self.may_rest(lane, head) {
+                        LaneDueState::Resting
+                    } else {
+                        LaneDueState::Due
+                    }
+                }
                 Some(due_ms) => self.state_for_later_job(lane, due_ms),
             };
             self.set_state(lane, state);
@@ -399,6 +424,7 @@ impl LaneScheduler {
             Some(
                 LaneDueState::Unchecked
                 | LaneDueState::Due
+                | LaneDueState::Resting
                 | LaneDueState::Claiming(_)
                 | LaneDueState::Blocked,
             ) => 0,
@@ -422,10 +448,15 @@ impl KindLanes {
             lanes: HashMap::new(),
             due: VecDeque::new(),
             unchecked: VecDeque::new(),
+            resting: VecDeque::new(),
             prefers_unchecked: false,
             weighted_claims: 0.0,
             turns: KindTurns::default(),
         }
+    }
+
+    fn has_due(&self) -> bool {
+        !self.due.is_empty() || !self.resting.is_empty()
     }
 
     /// Adds a lane of this kind to the index for its new state, if that state has one.
@@ -437,6 +468,7 @@ impl KindLanes {
     ) {
         match state {
             LaneDueState::Due => self.due.push_back(lane.queue.clone()),
+            LaneDueState::Resting => self.resting.push_back(lane.queue.clone()),
             LaneDueState::Unchecked => self.unchecked.push_back(lane.queue.clone()),
             LaneDueState::Later { check_ms, .. } => {
                 checks.insert(PlannedLaneCheck::new(lane, check_ms));

@@ -127,7 +127,7 @@ includes!(
     "claim/limits",
     "claim/postponing",
     "claim/request",
-    "claim/sharing",
+    "claim/selection",
     "clock",
     "commit_arguments",
     "commit_jobs",

@@ -18,10 +18,7 @@ use super::moving::LaneAwaitingShardMove;
 use super::{ClusterStore, HOME_SHARD, global_record_id};
 
 /// The next due time of a lane that was not checked. It has passed, so the runner claims again.
-const MAY_BE_DUE: LaneNextDue = LaneNextDue {
-    due_ms: Some(1),
-    suspect_ms: None,
-};
+const MAY_BE_DUE: LaneNextDue = LaneNextDue::of_any_priority(Some(1));
 
 /// The jobs that a shard may still have after a claim.
 enum ShardBacklogAfterClaim {
@@ -320,7 +317,6 @@ impl ClusterStore {
             .map(|index| claiming.remaining.lanes[*index].clone())
             .collect();
         let request = ClaimRequest {
-            held: claiming.remaining.held.clone(),
             lanes,
             beat,
             session: claiming.remaining.session.clone(),

@@ -195,10 +195,7 @@ impl ClusterStore {
         let mut unmoved = Vec::new();
         let mut cacheable = Vec::new();
         for (lane_index, lane) in lane_indexes.into_iter().zip(lanes.list) {
-            let mut next_due = LaneNextDue {
-                due_ms: reply.next_optional_number()?,
-                suspect_ms: None,
-            };
+            let mut next_due = LaneNextDue::of_any_priority(reply.next_optional_number()?);
 
             let has_backlog = next_due.due_ms.is_some_and(|due_ms| due_ms <= *due_by_ms);
             if !has_backlog {

@@ -88,10 +88,7 @@ impl NextDueTimeCache {
         self.highest_priority = None;
 
         if let Some(next_due) = self.lanes.get_mut(lane) {
-            *next_due = next_due.or_earlier(LaneNextDue {
-                due_ms: Some(due_ms),
-                suspect_ms: None,
-            });
+            *next_due = next_due.or_earlier(LaneNextDue::of_any_priority(Some(due_ms)));
         }
     }
 
@@ -129,12 +126,13 @@ impl ClusterStore {
         lane: &Lane,
         due_ms: Option<u64>,
     ) -> Option<LaneNextDue> {
-        self.next_due_cache(shard)
-            .lock()
-            .lanes
-            .entry(lane.clone())
-            .or_default()
-            .due_ms = due_ms;
+        let mut cache = self.next_due_cache(shard).lock();
+        let cached = cache.lanes.entry(lane.clone()).or_default();
+        *cached = LaneNextDue {
+            suspect_ms: cached.suspect_ms,
+            ..LaneNextDue::of_any_priority(due_ms)
+        };
+        drop(cache);
 
         let used_shards = self.cached_map().used_shards();
         let mut earliest = LaneNextDue::default();

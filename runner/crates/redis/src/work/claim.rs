@@ -187,8 +187,7 @@ impl RedisStore {
             args.push(lane.queue.as_str());
             args.push(lane.kind.as_str());
             args.push(lane_settings_text(claim));
-            args.push_number(request.held.of_kind(&lane.served_kind()));
-            args.push_number(request.held.of_lane(&lane));
+            args.push_number(claim.quota);
         }
 
         let keys = self.keys.globals().iter().chain(&indexes);
@@ -224,13 +223,12 @@ fn fast_path_lane(request: &ClaimRequest) -> Option<&LaneClaimRequest> {
 fn lane_settings_text(claim: &LaneClaimRequest) -> String {
     let LaneClaimRequest {
         max_attempts,
-        weight,
         kind_max,
         attempts_cap,
         fleet,
         ..
     } = claim;
-    if *weight == 1 && kind_max.is_none() && attempts_cap.is_none() && fleet.is_none() {
+    if kind_max.is_none() && attempts_cap.is_none() && fleet.is_none() {
         return max_attempts.to_string();
     }
 
@@ -239,8 +237,7 @@ fn lane_settings_text(claim: &LaneClaimRequest) -> String {
         None => "-".to_owned(),
     };
     let mut text = format!(
-        "{max_attempts} {} {} {}",
-        (*weight).max(1),
+        "{max_attempts} {} {}",
         or_dash(kind_max),
         or_dash(attempts_cap)
     );
@@ -358,13 +355,14 @@ fn read_claimed_jobs(
     Ok(jobs)
 }
 
-/// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no
-/// suspect.
+/// Parses `+due_ms/suspect_ms`. `-` means no waiting job, a missing second part means no suspect, and
+/// a missing `+` means only jobs of normal priority.
 fn parse_lane_next_due(text: &str) -> LaneNextDue {
     let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
     LaneNextDue {
         due_ms: due.parse().ok(),
         suspect_ms: suspect.parse().ok(),
+        may_have_other_priorities: due.starts_with('+'),
     }
 }
 

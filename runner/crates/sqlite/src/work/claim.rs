@@ -8,11 +8,11 @@ use hourhand_core::job::{ConcurrencyKey, Mark};
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
-    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, HeldSlots,
-    JobKeyAssignment, Lane, LaneClaimRequest, LaneNextDue, Lease, SessionId, StoreError,
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimReply, ClaimRequest, ClaimedJob, JobKeyAssignment,
+    Lane, LaneClaimRequest, LaneNextDue, Lease, SessionId, StoreError,
 };
 
-use self::fairness::{DueTimeRange, select_fairly};
+use self::selection::{DueTimeRange, select_by_quotas};
 use crate::SqliteStore;
 use crate::file::database::NeedsFsync;
 use crate::file::tx::{Tx, is_keyed_lane};
@@ -25,7 +25,7 @@ use crate::tables::rows::{
     SUSPECTS_PART, delete_waiting, quarantine_waiting, read_job,
 };
 
-mod fairness;
+mod selection;
 
 /// Most damaged entries that are kept in quarantine.
 const QUARANTINED_ENTRIES_MAX: u64 = 10_000;
@@ -71,7 +71,7 @@ struct ClaimableLane {
     name: Lane,
     max_attempts: u32,
     attempts_cap: Option<u32>,
-    held_slots: usize,
+    quota: usize,
     /// The index of its kind in `kinds`.
     kind_index: usize,
     /// The first due time of each part.
@@ -84,12 +84,10 @@ struct ClaimableLane {
     only_assigns_keys: bool,
 }
 
-/// The share and the limits of one kind in this claim.
-struct KindClaimQuota {
+/// The limits of one kind in this claim.
+struct KindClaimLimits {
     /// The first lane of the request that has this kind and these limits.
     first_request_index: usize,
-    weight: usize,
-    held_slots: usize,
     /// How many more of its jobs this claim may take.
     remaining: usize,
     /// Its limits over all runners.
@@ -138,13 +136,12 @@ impl ClaimCandidate {
     }
 }
 
-impl KindClaimQuota {
+impl KindClaimLimits {
     fn new(
         tx: &Tx<'_>,
         wanted: &LaneClaimRequest,
         name: &Name,
         request_index: usize,
-        held: &HeldSlots,
     ) -> Result<Self, StoreError> {
         let limiter = wanted
             .fleet
@@ -156,8 +153,6 @@ impl KindClaimQuota {
 
         Ok(Self {
             first_request_index: request_index,
-            weight: wanted.weight.max(1) as usize,
-            held_slots: held.of_kind(name) as usize,
             remaining,
             limiter,
         })
@@ -198,10 +193,7 @@ fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<ClaimReply, StoreError> 
 fn empty_claim(tx: &Tx<'_>, request: &ClaimRequest, beat: u64) -> ClaimReply {
     // The runner should claim again at once, because each call continues a clock correction.
     let next_due_ms = tx.is_correcting_clock.then_some(tx.now_ms);
-    let lane_head = LaneNextDue {
-        due_ms: next_due_ms,
-        suspect_ms: None,
-    };
+    let lane_head = LaneNextDue::of_any_priority(next_due_ms);
 
     ClaimReply {
         jobs: Vec::new(),
@@ -220,12 +212,13 @@ fn select_candidates(
     tx: &Tx<'_>,
     request: &ClaimRequest,
     lanes: &[ClaimableLane],
-    kinds: &mut [KindClaimQuota],
+    kinds: &mut [KindClaimLimits],
 ) -> Result<Vec<ClaimCandidate>, StoreError> {
     let now_ms = tx.now_ms as i64;
     let mut candidates = Vec::new();
-    let mut select =
-        |part, range, limit| select_fairly(tx, lanes, kinds, part, range, limit, &mut candidates);
+    let mut select = |part, range, limit| {
+        select_by_quotas(tx, lanes, kinds, part, range, limit, &mut candidates)
+    };
 
     let due = DueTimeRange {
         after_ms: i64::MIN,
@@ -281,14 +274,15 @@ fn heads_for_reply(
     tx: &Tx<'_>,
     request: &ClaimRequest,
     lanes: &[ClaimableLane],
-    kinds: &[KindClaimQuota],
+    kinds: &[KindClaimLimits],
 ) -> Result<Vec<LaneNextDue>, StoreError> {
     let mut heads = vec![LaneNextDue::default(); request.lanes.len()];
     for lane in lanes {
-        let [by_priority @ .., suspect_ms] = lane.heads;
+        let [high_ms, normal_ms, low_ms, suspect_ms] = lane.heads;
         let mut head = LaneNextDue {
-            due_ms: by_priority.into_iter().flatten().min(),
+            due_ms: [high_ms, normal_ms, low_ms].into_iter().flatten().min(),
             suspect_ms,
+            may_have_other_priorities: high_ms.or(low_ms).is_some(),
         };
 
         let has_jobs = head != LaneNextDue::default();
@@ -328,9 +322,9 @@ pub(crate) fn is_paused(tx: &Tx<'_>, queue: i64) -> Result<bool, StoreError> {
 fn claimable_lanes(
     tx: &Tx<'_>,
     request: &ClaimRequest,
-) -> Result<(Vec<ClaimableLane>, Vec<KindClaimQuota>), StoreError> {
+) -> Result<(Vec<ClaimableLane>, Vec<KindClaimLimits>), StoreError> {
     let mut lanes = Vec::<ClaimableLane>::with_capacity(request.lanes.len());
-    let mut kinds = Vec::<KindClaimQuota>::new();
+    let mut kinds = Vec::<KindClaimLimits>::new();
 
     for (request_index, row) in
         tx.find_lanes_including_keyed(request.lanes.iter().map(|wanted| &wanted.lane))?
@@ -348,29 +342,23 @@ fn claimable_lanes(
         let heads = first_starts_by_part(tx, row.lane)?;
 
         let kind_name = wanted.lane.served_kind();
-        let shares_quota = |other: &LaneClaimRequest| {
+        let shares_limits = |other: &LaneClaimRequest| {
             other.lane.served_kind() == kind_name
                 && other.fleet == wanted.fleet
                 && other.kind_max == wanted.kind_max
         };
         let known_kind = kinds
             .iter()
-            .position(|kind| shares_quota(&request.lanes[kind.first_request_index]));
+            .position(|kind| shares_limits(&request.lanes[kind.first_request_index]));
         let kind_index = match known_kind {
             Some(index) => index,
             None => {
-                kinds.push(KindClaimQuota::new(
-                    tx,
-                    wanted,
-                    &kind_name,
-                    request_index,
-                    &request.held,
-                )?);
+                kinds.push(KindClaimLimits::new(tx, wanted, &kind_name, request_index)?);
                 kinds.len() - 1
             }
         };
 
-        // A lane for keys is claimed together with its ordinary lane if they share a quota.
+        // A lane for keys is claimed together with its ordinary lane if they share their limits.
         let lane_index = lanes.len();
         let is_sibling = |other: &&mut ClaimableLane| {
             other.kind_index == kind_index && other.name.queue == wanted.lane.queue
@@ -381,9 +369,11 @@ fn claimable_lanes(
             is_merged = true;
         }
 
-        // If the lane for keys has a quota of its own, the ordinary lane only feeds it.
+        // If the lane for keys has limits of its own, the ordinary lane only feeds it.
         let is_separate_keyed_lane = |other: &LaneClaimRequest| {
-            other.lane.is_for_keys() && !shares_quota(other) && other.lane == wanted.lane.for_keys()
+            other.lane.is_for_keys()
+                && !shares_limits(other)
+                && other.lane == wanted.lane.for_keys()
         };
         let later_lanes = &request.lanes[request_index..];
         let only_assigns_keys = !is_keyed && later_lanes.iter().any(is_separate_keyed_lane);
@@ -399,7 +389,7 @@ fn claimable_lanes(
             name,
             max_attempts: wanted.max_attempts,
             attempts_cap: wanted.attempts_cap,
-            held_slots: request.held.of_lane(&wanted.lane) as usize,
+            quota: wanted.quota as usize,
             kind_index,
             heads,
             keyed_lane_index: None,
@@ -416,7 +406,7 @@ fn lease_candidates(
     tx: &Tx<'_>,
     request: &ClaimRequest,
     lanes: &[ClaimableLane],
-    kinds: &[KindClaimQuota],
+    kinds: &[KindClaimLimits],
     candidates: &[ClaimCandidate],
 ) -> Result<(Vec<ClaimedJob>, u64), StoreError> {
     let sql = format!("SELECT {JOB_COLUMNS} FROM jobs WHERE record = ?1 AND lane = ?2");

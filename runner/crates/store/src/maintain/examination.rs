@@ -10,8 +10,8 @@ use serde::{Serialize, Serializer};
 
 use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
 use crate::{
-    ClaimJobs, ClaimRequest, DoctorFinding, FindingSeverity, HeldSlots, Lane, LaneClaimRequest,
-    SessionId, StoreError,
+    ClaimJobs, ClaimRequest, DoctorFinding, FindingSeverity, Lane, LaneClaimRequest, SessionId,
+    StoreError,
 };
 
 /// A larger difference between the store's clock and this machine's is a finding, in milliseconds.
@@ -269,7 +269,6 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<LatencySummary, StoreE
         suspect: true,
         first_token: 1,
         beat: 0,
-        held: HeldSlots::default(),
     };
 
     // The first claim may have to load the script.

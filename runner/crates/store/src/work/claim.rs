@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hourhand_core::job::{Job, JobMarks};
 
-use crate::{HeldSlots, Lane, SessionId};
+use crate::{Lane, SessionId};
 
 /// Most lanes that one claim looks at.
 pub const CLAIM_LANES_MAX: usize = 64;
@@ -16,9 +16,8 @@ pub struct LaneClaimRequest {
     pub lane: Lane,
     /// Attempts for jobs without a setting of their own.
     pub max_attempts: u32,
-    /// The kind's weight in the round robin: its turns per turn of a kind of weight 1. At least 1;
-    /// the same in all lanes of a kind.
-    pub weight: u32,
+    /// How many of its jobs the claim takes before any lane gets more than its quota.
+    pub quota: u32,
     /// Most jobs of the lane's kind in this claim; the same in all lanes of a kind. `None` is no
     /// limit.
     pub kind_max: Option<u32>,
@@ -29,12 +28,12 @@ pub struct LaneClaimRequest {
 }
 
 impl LaneClaimRequest {
-    /// A lane of a kind without weight or limits.
+    /// A lane without a quota or limits.
     pub fn new(lane: Lane, max_attempts: u32) -> Self {
         Self {
             lane,
             max_attempts,
-            weight: 1,
+            quota: 0,
             kind_max: None,
             attempts_cap: None,
             fleet: None,
@@ -111,21 +110,18 @@ impl StartRateLimit {
 pub struct ClaimRequest {
     /// The session that claims.
     pub session: SessionId,
-    /// At most [`CLAIM_LANES_MAX`] lanes, in round-robin order.
+    /// At most [`CLAIM_LANES_MAX`] lanes.
     ///
-    /// Jobs of a higher priority come first, whatever their lane. Within a priority, kinds share
-    /// the claim by weight, and the lanes of a kind share equally. An unused share goes to the
-    /// others. No kind or lane gets a second turn before each has had its first.
+    /// Jobs of a higher priority come first, whatever their lane. Within a priority, each lane gives
+    /// up to its quota, in this order. If the claim is not full then, the lanes that have more fill
+    /// it in equal parts. The jobs of a priority are returned lane by lane.
     ///
     /// A lane covers its jobs with and without keys, by due time. If its
     /// [lane for keys](Lane::for_keys) follows it in this list with other limits, each of the two
     /// uses its own limits. The jobs of the first lane are then claimed only for
     /// [`give_keys`](crate::ClaimJobs::give_keys). Like prefetched jobs, they have not started.
     pub lanes: Vec<LaneClaimRequest>,
-    /// The slots that the runner's jobs hold. They count as turns that a kind or a lane has had.
-    pub held: HeldSlots,
-    /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX). They come in the order in
-    /// which they should start.
+    /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX).
     pub due_max: usize,
     /// Most jobs that become due within `look_ahead_ms` (prefetched jobs).
     pub ahead_max: usize,
@@ -205,14 +201,27 @@ pub struct LaneNextDue {
     pub due_ms: Option<u64>,
     /// The first suspect: a job that lost its runner twice in a row. Suspects run one at a time.
     pub suspect_ms: Option<u64>,
+    /// False if all its jobs but suspects are known to have normal priority.
+    pub may_have_other_priorities: bool,
 }
 
 impl LaneNextDue {
-    /// Takes the earlier time for each field.
+    /// A lane of which only its first due time is known.
+    pub const fn of_any_priority(due_ms: Option<u64>) -> Self {
+        Self {
+            due_ms,
+            suspect_ms: None,
+            may_have_other_priorities: due_ms.is_some(),
+        }
+    }
+
+    /// Combines two parts of a lane.
     pub fn or_earlier(self, other: Self) -> Self {
         Self {
             due_ms: earlier(self.due_ms, other.due_ms),
             suspect_ms: earlier(self.suspect_ms, other.suspect_ms),
+            may_have_other_priorities: self.may_have_other_priorities
+                || other.may_have_other_priorities,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How a claim is shared between priorities, kinds and lanes.
+//! How a claim is shared between priorities and lanes.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,7 @@ pub(super) struct PickedJobs<'a> {
 }
 
 impl StoreModel {
-    /// Checks the number of jobs, the strict priorities and the fair shares. Prefetched jobs come by due time, the
-    /// others in round-robin order.
+    /// Checks the number of jobs, the strict priorities and the lanes' quotas.
     pub(super) fn check_shares(
         &self,
         open_lanes: &[&LaneClaimRequest],
@@ -28,7 +27,6 @@ impl StoreModel {
         eligible: &EligibleJobs,
         PickedJobs { leased, postponed }: &PickedJobs<'_>,
         requested: usize,
-        checks_order: bool,
     ) -> Result<()> {
         let available: usize = claimable_count(quotas, eligible.values().flatten());
         let mut claimed: Vec<JobKey> = leased.iter().map(|claimed| self.key_of(claimed)).collect();
@@ -55,22 +53,7 @@ impl StoreModel {
                 "not all of {priority} came first"
             );
 
-            // The rules do not say whether a lane without jobs counts for the order of the kinds.
-            let all = kinds_of(open_lanes.iter().map(|request| &request.lane));
-            let busy = kinds_of(
-                open_lanes
-                    .iter()
-                    .map(|request| &request.lane)
-                    .filter(|lane| lanes.contains_key(lane)),
-            );
-            let expected = [
-                round_robin_order(quotas, &all, lanes, keys, postponed)?,
-                round_robin_order(quotas, &busy, lanes, keys, postponed)?,
-            ];
-            ensure!(
-                !checks_order || expected.contains(&without(keys, postponed)),
-                "the order is {keys:?}, expected one of {expected:?}"
-            );
+            check_quotas(open_lanes, quotas, lanes, keys, postponed)?;
 
             for key in keys {
                 let (lane, _) = lanes
@@ -84,91 +67,29 @@ impl StoreModel {
     }
 }
 
-pub(super) struct KindQuota {
-    /// How many more jobs of the kind the claim may return.
-    pub(super) left: usize,
-    /// How many jobs the kind gets in each round.
-    pub(super) weight: usize,
-}
-
+/// How many more jobs of each kind the claim may return.
 #[derive(Default)]
-pub(super) struct KindQuotas(BTreeMap<Name, KindQuota>);
+pub(super) struct KindQuotas(BTreeMap<Name, usize>);
 
 impl KindQuotas {
-    pub(super) fn insert(&mut self, kind: Name, quota: KindQuota) {
-        self.0.insert(kind, quota);
+    pub(super) fn insert(&mut self, kind: Name, left: usize) {
+        self.0.insert(kind, left);
     }
 
     pub(super) fn left(&self, kind: &Name) -> usize {
-        self.0.get(kind).map_or(0, |quota| quota.left)
-    }
-
-    fn weight(&self, kind: &Name) -> usize {
-        self.0.get(kind).map_or(1, |quota| quota.weight)
+        self.0.get(kind).copied().unwrap_or(0)
     }
 
     pub(super) fn take(&mut self, lane: &Lane) -> Result<()> {
-        let quota = self
+        let left = self
             .0
             .get_mut(&lane.kind)
             .context("a kind that wasn't requested")?;
-        ensure!(quota.left > 0, "too many of {}", lane.kind);
+        ensure!(*left > 0, "too many of {}", lane.kind);
 
-        quota.left -= 1;
+        *left -= 1;
         Ok(())
     }
-}
-
-/// The kinds of some lanes, in the order of their first lane, with their lanes.
-fn kinds_of<'a>(open_lanes: impl Iterator<Item = &'a Lane>) -> Vec<(&'a Name, Vec<&'a Lane>)> {
-    let mut kinds: Vec<(&Name, Vec<&Lane>)> = Vec::new();
-    for lane in open_lanes {
-        match kinds.iter_mut().find(|(kind, _)| **kind == lane.kind) {
-            Some((_, lanes)) => lanes.push(lane),
-            None => kinds.push((&lane.kind, vec![lane])),
-        }
-    }
-    kinds
-}
-
-/// Weighted round robin: each round takes as many items from a list as its weight.
-fn interleave<T: Clone>(lists: &[(usize, Vec<T>)]) -> Vec<T> {
-    let rounds = lists
-        .iter()
-        .map(|(weight, list)| list.len().div_ceil(*weight))
-        .max()
-        .unwrap_or(0);
-
-    let mut items = Vec::new();
-    for round in 0..rounds {
-        for (weight, list) in lists {
-            items.extend(list.iter().skip(round * weight).take(*weight).cloned());
-        }
-    }
-    items
-}
-
-/// How many jobs one kind or lane got, how many it had, and how many it gets in each round.
-#[derive(Debug)]
-struct ClaimShare {
-    claimed: usize,
-    available: usize,
-    weight: usize,
-}
-
-/// While one kind or lane has jobs left, no other may be more than one round ahead of it.
-fn check_fair(what: &str, shares: &[ClaimShare]) -> Result<()> {
-    for behind in shares
-        .iter()
-        .filter(|share| share.claimed < share.available)
-    {
-        let round = behind.claimed / behind.weight + 1;
-        let fair = shares
-            .iter()
-            .all(|share| share.claimed <= round * share.weight);
-        ensure!(fair, "the {what} have no fair shares: {shares:?}");
-    }
-    Ok(())
 }
 
 /// How many of these jobs the limits allow.
@@ -187,55 +108,68 @@ fn claimable_count<'a>(
         .sum()
 }
 
-/// Checks that the claimed jobs of one priority are shared fairly, and returns them in round-robin order.
-fn round_robin_order(
-    quotas: &KindQuotas,
-    kinds: &[(&Name, Vec<&Lane>)],
+/// What one lane has given of one priority.
+#[derive(Debug)]
+struct LaneShare {
+    quota: usize,
+    claimed: usize,
+    /// Whether it has further jobs, and its kind has room for them.
+    has_more: bool,
+}
+
+/// Checks that the claimed jobs of one priority are the first ones of their lanes, lane by lane, and follow the quotas.
+fn check_quotas(
+    open_lanes: &[&LaneClaimRequest],
+    kind_quotas: &KindQuotas,
     available: &BTreeMap<Lane, Vec<JobKey>>,
     claimed: &[JobKey],
     postponed: &[JobKey],
-) -> Result<Vec<JobKey>> {
-    let mut by_kind = Vec::new();
-    let mut kind_shares = Vec::new();
+) -> Result<()> {
+    let available_in = |lane: &Lane| available.get(lane).map(Vec::as_slice).unwrap_or_default();
+    let claimed_from = |lane: &Lane| {
+        available_in(lane)
+            .iter()
+            .filter(|key| claimed.contains(key))
+            .count()
+    };
 
-    for (kind, lanes) in kinds {
-        let mut by_lane = Vec::new();
-        let mut lane_shares = Vec::new();
+    let mut expected = Vec::new();
+    let mut shares = Vec::new();
+    for LaneClaimRequest { lane, quota, .. } in open_lanes {
+        let of_kind = available.keys().filter(|other| other.kind == lane.kind);
+        let has_room = of_kind.map(claimed_from).sum::<usize>() < kind_quotas.left(&lane.kind);
 
-        for lane in lanes {
-            let available = available.get(lane).map(Vec::as_slice).unwrap_or_default();
-            let claimed: Vec<JobKey> = claimed
-                .iter()
-                .filter(|key| available.contains(key))
-                .cloned()
-                .collect();
-            let first = &available[..claimed.len()];
-            ensure!(
-                without(&claimed, postponed) == without(first, postponed),
-                "{lane:?} gave {claimed:?}, expected {first:?}"
-            );
-
-            lane_shares.push(ClaimShare {
-                claimed: claimed.len(),
-                available: available.len(),
-                weight: 1,
-            });
-            by_lane.push((1, first.to_vec()));
-        }
-        check_fair("lanes of a kind", &lane_shares)?;
-
-        let in_lanes: usize = lane_shares.iter().map(|share| share.available).sum();
-        let weight = quotas.weight(kind);
-        kind_shares.push(ClaimShare {
-            claimed: lane_shares.iter().map(|share| share.claimed).sum(),
-            available: in_lanes.min(quotas.left(kind)),
-            weight,
+        expected.extend_from_slice(&available_in(lane)[..claimed_from(lane)]);
+        shares.push(LaneShare {
+            quota: *quota as usize,
+            claimed: claimed_from(lane),
+            has_more: has_room && claimed_from(lane) < available_in(lane).len(),
         });
-        by_kind.push((weight, interleave(&by_lane)));
     }
+    ensure!(
+        without(claimed, postponed) == without(&expected, postponed),
+        "the jobs are {claimed:?}, expected {expected:?}"
+    );
 
-    check_fair("kinds", &kind_shares)?;
-    Ok(without(&interleave(&by_kind), postponed))
+    for (index, passed_over) in shares
+        .iter()
+        .enumerate()
+        .filter(|(_, share)| share.has_more)
+    {
+        for (other_index, other) in shares.iter().enumerate() {
+            let is_earlier = other_index <= index;
+            let most = match passed_over.claimed.checked_sub(passed_over.quota) {
+                Some(extra) => other.quota + extra + usize::from(is_earlier),
+                None if is_earlier => other.quota,
+                None => 0,
+            };
+            ensure!(
+                other.claimed <= most,
+                "the lanes don't have their shares: {shares:?}"
+            );
+        }
+    }
+    Ok(())
 }
 
 fn without(keys: &[JobKey], others: &[JobKey]) -> Vec<JobKey> {

@@ -9,8 +9,8 @@ use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_harness::random::SeededRng;
 use hourhand_sql::receipts::ReceiptKey;
 use hourhand_store::{
-    AttemptDetails, ClaimRequest, ClaimedJob, HeldSlots, IdRetention, LaneClaimRequest, Retention,
-    SessionId, Settlement, Store,
+    AttemptDetails, ClaimRequest, ClaimedJob, IdRetention, LaneClaimRequest, Retention, SessionId,
+    Settlement, Store,
 };
 
 use super::site::name;
@@ -134,7 +134,6 @@ impl SimulatedRunner {
             suspect: true,
             first_token: self.next_token,
             beat: 0,
-            held: HeldSlots::default(),
         };
         self.next_token += DUE_MAX as u64;
         store.claim(&request).await.expect("a claim").jobs

@@ -17,7 +17,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use hourhand_core::names::Name;
-use hourhand_store::{ClaimedJob, HeldSlots, Lane, LaneClaimRequest};
+use hourhand_store::{ClaimedJob, Lane, LaneClaimRequest};
 
 use super::{KindLanes, LaneDueState, LaneScheduler};
 
@@ -45,6 +45,10 @@ pub(super) struct KindTurns {
     /// When a claim last returned one of its jobs.
     delivered: u64,
     delivered_by_queue: HashMap<Name, u64>,
+    /// When one of its resting lanes was last woken.
+    pub(super) woken: u64,
+    /// By queue: how many short jobs it has delivered since it last had none due.
+    pub(super) short_jobs_in_a_row: HashMap<Name, usize>,
 }
 
 impl KindTurns {
@@ -55,6 +59,8 @@ impl KindTurns {
 
     pub(super) fn retain_queues(&mut self, queues: &BTreeSet<Name>) {
         self.delivered_by_queue
+            .retain(|queue, _| queues.contains(queue));
+        self.short_jobs_in_a_row
             .retain(|queue, _| queues.contains(queue));
     }
 }
@@ -80,7 +86,7 @@ impl SelectedKind<'_> {
                     kind: self.name.clone(),
                 },
                 max_attempts: settings.max_attempts,
-                weight: settings.weight,
+                quota: 0,
                 kind_max: self.kind_max,
                 attempts_cap: settings.attempts_cap,
                 fleet: settings.fleet,
@@ -103,15 +109,6 @@ fn add_further_queues(kinds: &mut [SelectedKind<'_>], max_lanes: usize) {
             room -= 1;
         }
     }
-}
-
-/// Puts the kinds first that hold the fewest slots for their weights. The store shares a claim in rounds of
-/// `weight` jobs, so this order decides within a round.
-pub(crate) fn sort_by_held_slots(lanes: &mut [LaneClaimRequest], held: &HeldSlots) {
-    lanes.sort_by_cached_key(|claim| {
-        let millionths = u64::from(held.of_kind(&claim.lane.kind)) * 1_000_000;
-        millionths / u64::from(claim.weight)
-    });
 }
 
 impl LaneScheduler {
@@ -222,7 +219,7 @@ impl LaneScheduler {
     pub(crate) fn claimable_kinds(&self) -> impl Iterator<Item = &Name> {
         self.kinds
             .iter()
-            .filter(|(_, kind)| kind.is_claimable())
+            .filter(|(_, kind)| kind.has_due() || !kind.unchecked.is_empty())
             .map(|(name, _)| name)
     }
 
@@ -263,6 +260,7 @@ impl LaneScheduler {
 }
 
 impl KindLanes {
+    /// Whether it has a lane that the next claim may name.
     fn is_claimable(&self) -> bool {
         !self.due.is_empty() || !self.unchecked.is_empty()
     }

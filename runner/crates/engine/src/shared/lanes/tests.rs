@@ -4,8 +4,11 @@ use hourhand_core::names::JobId;
 use hourhand_store::{Lease, SessionId};
 
 use super::*;
+use crate::shared::held_slots::HeldSlots;
 
 mod backlogs;
+mod depth;
+mod quotas;
 
 fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
@@ -66,7 +69,7 @@ fn queues_of(window: &LaneSelection) -> Vec<&str> {
 fn head(due_ms: u64) -> LaneNextDue {
     LaneNextDue {
         due_ms: Some(due_ms),
-        suspect_ms: None,
+        ..LaneNextDue::default()
     }
 }
 
@@ -220,8 +223,8 @@ fn only_suspects_wait_for_the_suspect_in_flight() {
     let mut lanes = lanes(&[("k", 1, 1)]);
     let window = lanes.select_lanes(64, unlimited);
     let both = LaneNextDue {
-        due_ms: Some(800),
         suspect_ms: Some(1),
+        ..head(800)
     };
     lanes.on_claim_reply(&window.lanes, &[both], &[], 0, false);
     assert_eq!(
@@ -482,12 +485,12 @@ fn a_head_signal_moves_the_check_to_the_next_job() {
 #[test]
 fn the_kind_with_the_fewest_slots_for_its_weight_comes_first() {
     let mut lanes = lanes(&[("a", 1, 50), ("b", 1, 100), ("c", 1, 1)]);
-    let mut held = hourhand_store::HeldSlots::default();
+    let mut held = HeldSlots::default();
     for kind in ["a", "a", "b", "b", "b", "c"] {
         held.add(&name(kind), &name("q"));
     }
 
     let mut window = lanes.select_lanes(64, unlimited);
-    fairness::sort_by_held_slots(&mut window.lanes, &held);
+    lanes.sort_by_held_slots(&mut window.lanes, &held);
     assert_eq!(queues_of(&window), ["b-0", "a-0", "c-0"]);
 }

@@ -5,7 +5,7 @@ use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::job::DueTime;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    ClaimRequest, ClaimedJob, HeldSlots, JournalWrite, Lane, LaneClaimRequest, LogWrite, SessionId,
+    ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaimRequest, LogWrite, SessionId,
 };
 
 use crate::bench::BenchmarkRun;
@@ -100,7 +100,6 @@ async fn claim_jobs(
             suspect: false,
             first_token: (1 + call * JOBS_PER_CALL) as u64,
             beat: 0,
-            held: HeldSlots::default(),
         };
         claimed.extend(scratch.store.claim(&request).await?.jobs);
     }

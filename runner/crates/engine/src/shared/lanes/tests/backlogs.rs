@@ -5,7 +5,7 @@ use std::cell::Cell;
 use super::*;
 
 /// Kinds named `k0`, `k1` and so on, with due jobs in all queues. Only `k0` may have a weight.
-fn backlogs(kinds: usize, queues: usize, first_weight: u32) -> LaneScheduler {
+pub(super) fn backlogs(kinds: usize, queues: usize, first_weight: u32) -> LaneScheduler {
     let names: Vec<String> = (0..kinds).map(|index| format!("k{index}")).collect();
     let mut specs: Vec<_> = names
         .iter()

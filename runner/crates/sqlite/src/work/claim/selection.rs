@@ -1,12 +1,9 @@
-//! Picks the entries for a claim, shared fairly between kinds and between the lanes of each kind.
-
-use std::collections::HashMap;
+//! Selects the entries of a claim. Each lane gives up to its quota, and the lanes that have more fill the rest in equal parts.
 
 use hourhand_store::StoreError;
 
-use super::{ClaimCandidate, ClaimableLane, KindClaimQuota};
+use super::{ClaimCandidate, ClaimableLane, KindClaimLimits};
 use crate::file::tx::{Tx, is_keyed_lane};
-use crate::tables::fair_share::{JobSource, interleave, take_round_robin};
 use crate::tables::gates::FleetWideKindLimiter;
 
 /// The due times later than `after_ms`, up to and including `until_ms`.
@@ -23,12 +20,12 @@ impl DueTimeRange {
     }
 }
 
-/// Adds up to `limit` entries from one part of all lanes to `candidates`, shared fairly. Returns
-/// their number.
-pub(super) fn select_fairly(
+/// Adds up to `limit` entries from one part of all lanes to `candidates`. Returns their number.
+/// lua/includes/claim/selection.lua has the same rule.
+pub(super) fn select_by_quotas(
     tx: &Tx<'_>,
     lanes: &[ClaimableLane],
-    kinds: &mut [KindClaimQuota],
+    kinds: &mut [KindClaimLimits],
     part: u8,
     range: DueTimeRange,
     limit: usize,
@@ -49,43 +46,42 @@ pub(super) fn select_fairly(
         range,
         is_eligible,
     };
-    let due_kinds = reader.group_lanes_by_kind(kinds);
-    if due_kinds.is_empty() {
-        return Ok(0);
+    let mut sources: Vec<usize> = (0..lanes.len())
+        .filter(|index| {
+            !lanes[*index].is_merged && reader.eligible_sources(*index).next().is_some()
+        })
+        .collect();
+
+    let mut taken_by_lane = vec![Vec::new(); lanes.len()];
+    let mut left = limit;
+    let mut equal_part = None;
+    while left > 0 && !sources.is_empty() {
+        let mut with_more = Vec::new();
+        for index in sources {
+            let lane = &lanes[index];
+            let ask = equal_part.unwrap_or(lane.quota).min(left);
+            let room = &mut kinds[lane.kind_index].remaining;
+            let got = reader.take_next(index, ask.min(*room), &mut taken_by_lane[index])?;
+
+            *room -= got;
+            left -= got;
+            if got == ask {
+                with_more.push(index);
+            }
+        }
+
+        sources = with_more;
+        equal_part = left.checked_div(sources.len()).map(|part| part.max(1));
     }
 
-    let mut taken_by_lane: HashMap<usize, Vec<ClaimCandidate>> = HashMap::new();
-    let mut take_from_lane = |lane_index: &mut usize, quota: usize| {
-        let taken = taken_by_lane.entry(*lane_index).or_default();
-        reader.take_next(*lane_index, quota, taken)
-    };
-    let mut take_from_kind = |kind: &mut KindWithDueLanes, quota: usize| {
-        let remaining = &mut kinds[kind.kind_index].remaining;
-        let quota = quota.min(*remaining);
-        let taken = take_round_robin(&mut kind.lanes, quota, &mut take_from_lane)?;
-        *remaining -= taken;
-        Ok(taken)
-    };
-    let total = take_round_robin(&mut due_kinds.clone(), limit, &mut take_from_kind)?;
-
-    // Interleave the lanes of each kind equally, and then the kinds by weight.
-    let taken_by_kind = due_kinds.into_iter().map(|kind| {
-        let lists = kind
-            .item
-            .lanes
-            .iter()
-            .filter_map(|lane| taken_by_lane.remove(&lane.item))
-            .map(|taken| (1, taken));
-        (kind.weight, interleave(lists.collect()))
-    });
-    candidates.extend(interleave(taken_by_kind.collect()));
-    Ok(total)
+    candidates.extend(taken_by_lane.into_iter().flatten());
+    Ok(limit - left)
 }
 
 /// Whether a part of a lane may have entries in `range` that the claim may take.
 fn may_have_candidates(
     lane: &ClaimableLane,
-    kind: &KindClaimQuota,
+    kind: &KindClaimLimits,
     part: u8,
     range: DueTimeRange,
 ) -> bool {
@@ -99,14 +95,6 @@ fn may_have_candidates(
 
     let first_ms = lane.heads[usize::from(part) - 1];
     kind.remaining > 0 && first_ms.is_some_and(|ms| ms as i64 <= range.until_ms)
-}
-
-/// A kind with its lanes that may have entries in the wanted time range.
-#[derive(Clone)]
-struct KindWithDueLanes {
-    kind_index: usize,
-    /// Each has the index of its lane.
-    lanes: Vec<JobSource<usize>>,
 }
 
 /// Reads the entries in one part and time range of a claim's lanes.
@@ -127,37 +115,6 @@ impl ClaimCandidateReader<'_> {
             .filter(|index| self.is_eligible[*index])
     }
 
-    /// The kinds in the order of the request, each with its lanes that may have entries.
-    fn group_lanes_by_kind(&self, kinds: &[KindClaimQuota]) -> Vec<JobSource<KindWithDueLanes>> {
-        let mut groups: Vec<JobSource<KindWithDueLanes>> = Vec::new();
-        for (lane_index, lane) in self.lanes.iter().enumerate() {
-            if lane.is_merged || self.eligible_sources(lane_index).next().is_none() {
-                continue;
-            }
-
-            let source = JobSource {
-                item: lane_index,
-                weight: 1,
-                turns_to_skip: lane.held_slots,
-            };
-            match groups
-                .iter_mut()
-                .find(|group| group.item.kind_index == lane.kind_index)
-            {
-                Some(group) => group.item.lanes.push(source),
-                None => groups.push(JobSource {
-                    item: KindWithDueLanes {
-                        kind_index: lane.kind_index,
-                        lanes: vec![source],
-                    },
-                    weight: kinds[lane.kind_index].weight,
-                    turns_to_skip: kinds[lane.kind_index].held_slots,
-                }),
-            }
-        }
-        groups
-    }
-
     /// Appends up to `limit` further entries of a lane and of its lane for keys to `taken`, the
     /// earliest first. Returns their number.
     fn take_next(
@@ -166,6 +123,10 @@ impl ClaimCandidateReader<'_> {
         limit: usize,
         taken: &mut Vec<ClaimCandidate>,
     ) -> Result<usize, StoreError> {
+        if limit == 0 {
+            return Ok(0);
+        }
+
         let mut found = Vec::new();
         for source in self.eligible_sources(lane_index) {
             found.extend(self.read_after(source, taken.last(), limit)?);

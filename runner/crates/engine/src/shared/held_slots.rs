@@ -3,12 +3,11 @@
 use std::collections::HashMap;
 
 use hourhand_core::names::Name;
-
-use crate::Lane;
+use hourhand_store::Lane;
 
 /// Numbers of jobs, by kind and by queue.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct HeldSlots(HashMap<Name, SlotsOfKind>);
+pub(crate) struct HeldSlots(HashMap<Name, SlotsOfKind>);
 
 #[derive(Debug, Clone, Default, PartialEq)]
 struct SlotsOfKind {
@@ -18,12 +17,12 @@ struct SlotsOfKind {
 
 impl HeldSlots {
     /// The jobs of a kind in all queues.
-    pub fn of_kind(&self, kind: &Name) -> u32 {
+    pub(crate) fn of_kind(&self, kind: &Name) -> u32 {
         self.0.get(kind).map_or(0, |slots| slots.total)
     }
 
     /// The jobs of a lane, with and without keys.
-    pub fn of_lane(&self, lane: &Lane) -> u32 {
+    pub(crate) fn of_lane(&self, lane: &Lane) -> u32 {
         let Some(slots) = self.0.get(&*lane.served_kind()) else {
             return 0;
         };
@@ -31,14 +30,14 @@ impl HeldSlots {
     }
 
     /// Counts one more job.
-    pub fn add(&mut self, kind: &Name, queue: &Name) {
+    pub(crate) fn add(&mut self, kind: &Name, queue: &Name) {
         let slots = self.0.entry(kind.clone()).or_default();
         slots.total += 1;
         *slots.by_queue.entry(queue.clone()).or_default() += 1;
     }
 
     /// Stops counting a job.
-    pub fn remove(&mut self, kind: &Name, queue: &Name) {
+    pub(crate) fn remove(&mut self, kind: &Name, queue: &Name) {
         let Some(slots) = self.0.get_mut(kind) else {
             return;
         };
