@@ -10,7 +10,6 @@ local HIDDEN_FACTS = {
   ['hourhand.follows'] = true,
   ['hourhand.supersedes'] = true,
   ['hourhand.made_id'] = true,
-  ['hourhand.outbox_after'] = true,
   ['hourhand.stepped_us'] = true,
   ['hourhand.inbox'] = true,
   ['hourhand.conflict'] = true,

@@ -100,6 +100,7 @@ pub async fn an_edit_changes_the_payload_and_nothing_else<B: Fixture>(fixture: B
             ("edited", Some("by cli:ada"))
         );
         expected.job.payload = new.payload.expect("a payload");
+        expected.marks.set(Mark::EditedAt, event.at_us);
         assert_eq!(edited, expected);
     }
     assert_eq!(
@@ -449,10 +450,9 @@ pub async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_o
         };
         assert_eq!(hand.settle_all(&[released]).await, [SettleReply::Done]);
         assert_eq!(ask().await, JobChangeOutcome::Done);
-        assert!(
-            view(store, &place.id).await.marks.is_empty(),
-            "a prefetched job has not started"
-        );
+        let mut marks = view(store, &place.id).await.marks;
+        marks.set(Mark::EditedAt, false);
+        assert!(marks.is_empty(), "a prefetched job has not started");
     }
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }

@@ -1,8 +1,7 @@
 //! The thresholds and ages of single rules.
 
 use hourhand_admin::json::waits_out::wait_reasons;
-use hourhand_core::job::{JobState, JobView};
-use hourhand_core::outcome::{FailureReason, HistoryEvent};
+use hourhand_core::job::{JobState, JobView, Mark};
 use hourhand_fleet::events::FleetEventType;
 use hourhand_fleet::report::ReportedFleetLimitUsage;
 use hourhand_fleet::samples::{NOW, dead_job, name};
@@ -197,22 +196,15 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
         ("the default retries", 4, 200, 20, busy, false),
         ("a job that keeps failing", 3, 400, 20, busy, true),
     ] {
-        let failure = |ago_s: u64| HistoryEvent {
-            at_us: (NOW - ago_s * 1_000) * 1_000,
-            attempt: 1,
-            reason: Some(FailureReason::Error),
-            ..dead_job().history.remove(0)
-        };
-        // The first failure is from before an operator's retry.
-        let history = vec![failure(99_000), failure(failed_ago_s)];
         let mut job = JobView {
             attempt,
             max_attempts: 5,
             due_ms: NOW + due_in_s * 1_000,
-            history,
             ..dead_job()
         };
         job.job.kind = name("k");
+        job.marks
+            .set(Mark::RetryingSince, (NOW - failed_ago_s * 1_000) * 1_000);
         let verdict = with_runs(runs)
             .long_retry(|retry| *retry = RetryingJob::new(job))
             .verdict();
