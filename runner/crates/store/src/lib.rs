@@ -79,6 +79,7 @@ pub mod operate;
 pub mod records;
 pub mod run;
 pub mod store_view;
+pub mod stored_events;
 pub mod work;
 
 /// The storage for the jobs of one namespace.

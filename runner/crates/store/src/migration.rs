@@ -6,17 +6,16 @@
 
 mod canaries;
 mod event;
-mod inbox;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
 use hourhand_core::job::{JobMarks, JobState, Mark};
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST};
+use hourhand_core::steps::Step;
 
 pub use self::canaries::convert_canaries;
 use self::event::convert_event;
-pub use self::inbox::EventWithoutId;
 pub use self::schedule::convert_schedule;
 use crate::history::{EVENTS_KEPT, StoredHistoryEvent, netstring, read_event};
 
@@ -227,6 +226,10 @@ fn mark_step(marks: &mut JobMarks, event: &Event) {
         marks.set(Mark::Tried, true);
     }
 
+    if event.word == "retry" {
+        let step = Step::named_in(&event.message);
+        marks.set(Mark::FailedStep, step.map_or(0, |step| step.identity()));
+    }
     if event.word == "snoozed" {
         marks.set(Mark::Snoozed, true);
     }

@@ -30,7 +30,7 @@ impl JobBlockingProperties {
             Some(ConcurrencyKey::AfterBatch(batch)) => (None, Some(batch.to_owned())),
             _ => (None, None),
         };
-        let has_run = view.attempt > 0 || view.started_us.is_some();
+        let has_run = view.attempt > 0 || view.has_attempt_since_requeue();
 
         Self {
             ordering_key,

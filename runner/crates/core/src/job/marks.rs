@@ -1,4 +1,4 @@
-//! The *marks* of a job: the facts of its life that rules read. Its history is only shown.
+//! The *marks* of a job: the facts of its life that rules read. Its history is only shown, and compared by `store copy`.
 //!
 //! Both stores keep the same text, such as `conflicts=2,ran,started`. lua/includes/marks.lua reads and writes it too.
 
@@ -64,11 +64,11 @@ spelled! {
         Tried = "tried",
         /// Since then, this many attempts had code that didn't match the stored steps.
         Mismatches = "mismatches",
-        /// If its last failure since then was inside a step: [`Step::identity`](crate::steps::Step::identity) of that step.
+        /// If its last failure since its last step was inside a step: [`Step::identity`](crate::steps::Step::identity) of that step.
         FailedStep = "failed_step",
-        /// If a canary has counted the failure of its first attempt since then: when that attempt started.
+        /// If a canary has counted the failure of its first attempt since its last step: when that attempt started.
         CanaryFailureAt = "canary_failure_us",
-        /// Since then, an operator has requeued it.
+        /// Since its last step, an operator has requeued it.
         Retried = "retried",
         /// Since then, it has snoozed.
         Snoozed = "snoozed",

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Job, JobMarks, JobState};
+use super::{Job, JobMarks, JobState, Mark};
 use crate::cpu_usage::CpuUsage;
 use crate::names::JobId;
 use crate::outcome::{AttemptFailure, HistoryEvent};
@@ -56,6 +56,14 @@ pub struct JobView {
 }
 
 impl JobView {
+    /// Whether an attempt has begun since its enqueue or its last requeue.
+    pub fn has_attempt_since_requeue(&self) -> bool {
+        let is_later = |mark| self.marks.get(mark) > self.marks.get(Mark::RequeuedAt);
+        self.state == JobState::Running
+            || is_later(Mark::AttemptEndedAt)
+            || is_later(Mark::CompletedAt)
+    }
+
     /// The word for its state. `blocked` jobs are [`JobState::Ready`].
     pub fn state_word(&self) -> &'static str {
         if self.blocked.is_some() {

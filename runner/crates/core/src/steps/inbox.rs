@@ -114,6 +114,15 @@ impl EventInbox {
         })
     }
 
+    /// Lists an event that is stored already, as the oldest. False if it is listed.
+    pub fn list_first(&mut self, event: &WorkflowEventRef) -> bool {
+        let is_new = !self.events.contains(event);
+        if is_new {
+            self.events.insert(0, event.clone());
+        }
+        is_new
+    }
+
     /// The events that none of these steps has read, the oldest first.
     pub fn unread(&self, steps: &[Step]) -> Vec<WorkflowEventRef> {
         let read = events_read_by(steps);

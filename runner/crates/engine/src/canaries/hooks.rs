@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use hourhand_core::job::Mark;
 use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::KindHandlerVersions;
@@ -92,10 +91,7 @@ impl AttemptListener for CanaryHooks {
         count_canary_start(&self.store_handle, job, route);
     }
 
-    fn on_handler_end<'a>(
-        &'a self,
-        attempt: &'a mut EndedAttempt<'_>,
-    ) -> Option<BoxFuture<'a, ()>> {
+    fn on_handler_end(&self, attempt: &mut EndedAttempt<'_>) {
         // After a commit, a further attempt on the stable version would write again.
         // After a request, only the job's own attempts remain.
         let is_last_attempt = attempt.retry.number >= attempt.retry.max_attempts;
@@ -107,12 +103,11 @@ impl AttemptListener for CanaryHooks {
         self.queue_shadow_run(attempt);
 
         // The outcome of an earlier attempt shows nothing about this version.
-        if attempt.source == ReportSource::FromReceipt {
-            return None;
+        if attempt.source != ReportSource::FromReceipt
+            && let Some(counted_as) = attempt.route.canary_counter.clone()
+        {
+            record_canary_end(&self.attempts, attempt, counted_as);
         }
-        let counted_as = attempt.route.canary_counter.clone()?;
-        record_canary_end(&self.attempts, attempt, counted_as);
-        None
     }
 
     fn on_settled(

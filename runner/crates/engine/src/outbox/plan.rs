@@ -350,7 +350,7 @@ fn is_waiting(view: &JobView) -> bool {
 }
 
 fn has_freed_id_at_start(view: &JobView) -> bool {
-    view.started_us.is_some() && view.job.facts().id_until() == Some(IdReservation::Started)
+    view.has_attempt_since_requeue() && view.job.facts().id_until() == Some(IdReservation::Started)
 }
 
 /// Whether [`lost_jobs`] judges this job by its due time. That time shows nothing about the end of a workflow.

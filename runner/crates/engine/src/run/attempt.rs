@@ -190,9 +190,7 @@ impl<'a> JobAttempt<'a> {
         }
 
         for listener in &executor.listeners {
-            if let Some(listening) = listener.on_handler_end(&mut ended) {
-                listening.await;
-            }
+            listener.on_handler_end(&mut ended);
         }
         ended
     }

@@ -26,12 +26,7 @@ pub(crate) trait AttemptListener: Send + Sync {
 
     /// The handler and its transaction have ended. The retry policy then reads `attempt`, so a
     /// listener can still change the outcome.
-    fn on_handler_end<'a>(
-        &'a self,
-        _attempt: &'a mut EndedAttempt<'_>,
-    ) -> Option<BoxFuture<'a, ()>> {
-        None
-    }
+    fn on_handler_end(&self, _attempt: &mut EndedAttempt<'_>) {}
 
     /// The outcome is decided, and the job still has its slot.
     fn on_end<'a>(

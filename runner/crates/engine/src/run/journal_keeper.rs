@@ -1,6 +1,5 @@
 //! Keeps the journal of an attempt for replays, if the manifest asks for it.
 
-use futures_util::future::BoxFuture;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_handlers::Handler;
 use hourhand_handlers::manifest::RecordingMode;
@@ -13,14 +12,13 @@ use crate::shared::active_job::ActiveJob;
 pub(crate) struct JournalKeeper;
 
 impl AttemptListener for JournalKeeper {
-    fn on_handler_end<'a>(
-        &'a self,
-        attempt: &'a mut EndedAttempt<'_>,
-    ) -> Option<BoxFuture<'a, ()>> {
-        let journal = attempt.journal.as_ref()?;
+    fn on_handler_end(&self, attempt: &mut EndedAttempt<'_>) {
+        let Some(journal) = attempt.journal.as_ref() else {
+            return;
+        };
         let has_failed = attempt.has_failed();
         if !has_failed && !attempt.has_completed() {
-            return None;
+            return;
         }
 
         let job = attempt.job;
@@ -30,7 +28,6 @@ impl AttemptListener for JournalKeeper {
             job.log
                 .warn(&format!("no journal of this attempt is kept: {reason}"));
         }
-        None
     }
 }
 

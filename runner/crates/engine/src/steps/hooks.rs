@@ -46,12 +46,8 @@ impl StartCheck for WorkflowHooks {
 }
 
 impl AttemptListener for WorkflowHooks {
-    fn on_handler_end<'a>(
-        &'a self,
-        attempt: &'a mut EndedAttempt<'_>,
-    ) -> Option<BoxFuture<'a, ()>> {
+    fn on_handler_end(&self, attempt: &mut EndedAttempt<'_>) {
         send_result(attempt.job, &mut attempt.report);
-        None
     }
 
     /// Lets the jobs of events run again instead of completing. A store that has failed may return

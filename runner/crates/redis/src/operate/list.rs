@@ -159,8 +159,9 @@ impl FindJobs for RedisStore {
             return Ok(None);
         };
 
+        // As in `gate_of` of lua/includes/key_lines.lua, a last job that has run waits for no batch.
         let past = self.read_entry("past", location.record).await?;
-        let has_run = parse_history(&past).is_some_and(|past| past.marks.has(Mark::Started));
+        let has_run = parse_history(&past).is_some_and(|past| past.marks.has(Mark::Ran));
         let has_final_counts = has_batch_ended_flag(&record) || has_run;
         Ok((!has_final_counts).then(|| batch.to_owned()))
     }

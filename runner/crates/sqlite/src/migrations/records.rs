@@ -1,7 +1,8 @@
 //! Converts the schedules, the canaries and the inboxes of workflows, by the rules that both stores share.
 
 use hourhand_core::steps::stored::BUCKET;
-use hourhand_store::migration::{EventWithoutId, convert_canaries, convert_schedule};
+use hourhand_store::migration::{convert_canaries, convert_schedule};
+use hourhand_store::stored_events::StoredEventKey;
 use rusqlite::{Connection, OptionalExtension};
 
 pub(super) fn convert_all(connection: &Connection) -> rusqlite::Result<()> {
@@ -26,8 +27,8 @@ pub(super) fn convert_all(connection: &Connection) -> rusqlite::Result<()> {
         "SELECT ns, CAST(bucket AS BLOB), CAST(key AS BLOB) FROM state WHERE bucket = '{BUCKET}' AND key GLOB '*@*'"
     );
     for (ns, _bucket, key) in read_texts(connection, &select)? {
-        if let Some(event) = EventWithoutId::from_key(&key) {
-            list_event(connection, ns, &key, event)?;
+        if let Some(event) = StoredEventKey::parse(&key) {
+            list_event(connection, ns, &key, &event)?;
         }
     }
     Ok(())
@@ -54,7 +55,7 @@ fn list_event(
     connection: &Connection,
     ns: i64,
     key: &str,
-    event: EventWithoutId<'_>,
+    event: &StoredEventKey,
 ) -> rusqlite::Result<()> {
     let read_entry = |key: &str| {
         let select = "SELECT value, version FROM state WHERE ns = ?1 AND bucket = ?2 AND key = ?3";

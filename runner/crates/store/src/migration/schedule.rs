@@ -6,7 +6,11 @@ use serde_json::{Value, json};
 /// The record with its holder. `None` if it needs no change, or is damaged.
 pub fn convert_schedule(name: &str, record: &str) -> Option<String> {
     let mut record: Value = serde_json::from_str(record).ok()?;
-    let fields = record.as_object_mut()?;
+    let unwrapped = match record.get("with_job_settings") {
+        Some(_) => &mut record["with_job_settings"],
+        None => &mut record,
+    };
+    let fields = unwrapped.as_object_mut()?;
     if fields.contains_key("holder") {
         return None;
     }

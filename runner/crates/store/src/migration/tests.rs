@@ -133,6 +133,28 @@ fn the_words_of_a_history_become_marks() {
 }
 
 #[test]
+fn a_failure_names_its_step() {
+    let history = history(&["R1|5|1|0|r|h|retry|error|step \"charge\": no"]);
+    let step = Step {
+        name: "charge".to_owned(),
+        ..Step::default()
+    };
+
+    let marks = waiting(0, &history).convert().marks;
+    assert_eq!(marks.get(Mark::FailedStep), step.identity());
+}
+
+#[test]
+fn a_schedule_with_settings_of_jobs_gets_its_holder_too() {
+    let record = r#"{"with_job_settings":{"queue":"q","started_ms":0}}"#;
+    let converted = convert_schedule("a", record).expect("a change");
+
+    assert!(converted.starts_with(r#"{"with_job_settings":{"#));
+    assert!(converted.contains(r#""id":"a@1970-01-01T00:00:00Z""#));
+    assert_eq!(convert_schedule("a", &converted), None);
+}
+
+#[test]
 fn stored_marks_outrank_the_history() {
     let history = history(&["R1|5|1|0|r|h|released||the database is down"]);
     let past = OldPast {

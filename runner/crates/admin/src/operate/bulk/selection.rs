@@ -112,7 +112,7 @@ impl BulkSelection {
     pub fn matched_at_cutoff(&self, view: &JobView) -> bool {
         is_unchanged_since(view, &self.query.states, self.cutoff.ms())
             || self.follows_retries && self.cutoff.is_continued_by(view)
-            || self.includes_started_and_snoozed && has_only_run_since(view, self.cutoff.ms())
+            || self.includes_started_and_snoozed && existed_unmodified_since(view, self.cutoff.ms())
     }
 }
 
@@ -130,17 +130,19 @@ fn is_unchanged_since(view: &JobView, states: &[JobState], until_ms: u64) -> boo
     };
     let attempt_ended_ms = view.marks.get(Mark::AttemptEndedAt) / 1_000;
 
-    entered_ms <= until_ms && attempt_ended_ms <= until_ms && has_only_run_since(view, until_ms)
+    entered_ms <= until_ms
+        && attempt_ended_ms <= until_ms
+        && existed_unmodified_since(view, until_ms)
 }
 
 /// Whether a job was retrying at `until_ms`, and has only failed again since.
 fn was_retrying(view: &JobView, until_ms: u64) -> bool {
     let since_us = view.marks.get(Mark::RetryingSince);
-    since_us > 0 && since_us / 1_000 <= until_ms && has_only_run_since(view, until_ms)
+    since_us > 0 && since_us / 1_000 <= until_ms && existed_unmodified_since(view, until_ms)
 }
 
 /// Whether a job existed at this time, and has neither ended nor been changed by anyone since.
-fn has_only_run_since(view: &JobView, since_ms: u64) -> bool {
+fn existed_unmodified_since(view: &JobView, since_ms: u64) -> bool {
     const CHANGES: [Mark; 6] = [
         Mark::RescheduledAt,
         Mark::EditedAt,

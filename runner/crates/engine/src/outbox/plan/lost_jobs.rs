@@ -216,7 +216,8 @@ impl JobMaybeRunBeforeDataLoss {
         let may_be_postponed =
             view.job.follows().next().is_some() && view.due_ms <= now_ms + POSTPONED_MS_MAX;
         // A retry overwrites it too. The job may have run before the loss, even though its attempt after the loss failed.
-        let has_failed = view.error.is_some();
+        let has_failed =
+            view.attempt > u32::from(view.state == JobState::Running) || view.marks.is_ending();
 
         let enqueued_ms = view.job.enqueued_ms;
         Self {

@@ -60,7 +60,7 @@ fn would_change_unstarted(
     let changes_holder = job.on_conflict.changes_holder();
     let had_own_job = request.send_state.first_result() == Some(OutboxRowResult::Created);
     let start_by_ms = holder.job.start_by_ms(holder.due_ms, true);
-    let is_to_start = holder.started_us.is_none()
+    let is_to_start = !holder.has_attempt_since_requeue()
         && !holder.state.is_finished()
         && start_by_ms.is_none_or(|ms| ms >= now_ms);
 

@@ -2,7 +2,8 @@
 
 use hourhand_core::steps::stored::bucket;
 use hourhand_store::StoreError;
-use hourhand_store::migration::{EventWithoutId, convert_canaries, convert_schedule};
+use hourhand_store::migration::{convert_canaries, convert_schedule};
+use hourhand_store::stored_events::StoredEventKey;
 use redis::{Cmd, Value};
 
 use crate::RedisStore;
@@ -59,8 +60,8 @@ impl RedisStore {
             while !entries.is_empty() {
                 let key = entries.next_text()?;
                 let entry = entries.next_bytes()?;
-                if let Some(event) = EventWithoutId::from_key(&key) {
-                    self.list_event(&runs, event, &entry).await?;
+                if let Some(event) = StoredEventKey::parse(&key) {
+                    self.list_event(&runs, &event, &entry).await?;
                 }
             }
         }
@@ -70,7 +71,7 @@ impl RedisStore {
     async fn list_event(
         &self,
         runs: &str,
-        event: EventWithoutId<'_>,
+        event: &StoredEventKey,
         entry: &[u8],
     ) -> Result<(), StoreError> {
         let inbox_key = event.inbox_key();

@@ -2,9 +2,12 @@
 
 use std::collections::HashMap;
 
-use hourhand_core::steps::stored::BUCKET;
+use hourhand_core::effects::{StateChange, StateEffects};
+use hourhand_core::steps::stored::{BUCKET, bucket};
 
 use super::{CopyItem, CopyPlan, CopyPlanStep};
+use crate::stored_events::StoredEventKey;
+use crate::{Store, StoreError};
 
 /// Whether the target gets the job of a run from the source, and in which state.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -62,6 +65,51 @@ impl CopyPlan {
                 step.resolve(is_job_copied && step.contents_differ());
             }
             step.is_of_completed_run = status == JobCopyStatus::CopiedAsCompleted;
+        }
+    }
+
+    /// Call it after the writes. An inbox comes from one store, so it may lack the events of the other.
+    pub(super) async fn list_kept_events(&self, target: &dyn Store) -> Result<(), StoreError> {
+        for step in self.steps.values() {
+            if let CopyItem::State(state) = step.thing()
+                && state.bucket.as_str() == BUCKET
+                && let Some(event) = StoredEventKey::parse(&state.entry.key)
+            {
+                list_event(target, &state.entry.key, &event).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lists an event if the store has it. This repeats if a runner changes one of the two entries meanwhile.
+async fn list_event(
+    store: &dyn Store,
+    key: &str,
+    event: &StoredEventKey,
+) -> Result<(), StoreError> {
+    let keys = [key.to_owned(), event.inbox_key()];
+    loop {
+        let values = store.read_state(&bucket(), &keys).await?.values;
+        let [Some(stored), inbox] = &values[..] else {
+            return Ok(());
+        };
+        let inbox_value = inbox.as_ref().map(|inbox| &inbox.value[..]);
+        let Some(listed) = event.listed_in(&stored.value, inbox_value) else {
+            return Ok(());
+        };
+
+        let inbox_version = inbox.as_ref().map_or(0, |inbox| inbox.version);
+        let effects = StateEffects {
+            reads: vec![
+                (key.to_owned(), stored.version),
+                (event.inbox_key(), inbox_version),
+            ],
+            changes: vec![(event.inbox_key(), StateChange::Set(listed.into()))],
+            ..StateEffects::unbounded(bucket())
+        };
+        if store.change_state(&effects).await? {
+            return Ok(());
         }
     }
 }

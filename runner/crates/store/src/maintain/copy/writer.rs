@@ -104,6 +104,7 @@ impl CopyWriter<'_> {
         self.put_in_chunks(without_totals).await?;
 
         self.write_stages(plan, ledger, on_progress).await?;
+        plan.list_kept_events(self.to).await?;
 
         let mut total_writes = Vec::new();
         let mut entries = Vec::new();
