@@ -10,7 +10,7 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{MarkChanges, NewJob};
+use hourhand_core::job::{MarkChanges, NewJob, Priority};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -76,6 +76,7 @@ impl<S: Store> Bed<S> {
         let request = ClaimRequest {
             session: self.session.clone(),
             lanes: vec![LaneClaimRequest::new(self.lane.clone(), 5)],
+            lowest_priority: Priority::Low,
             due_max: BATCH,
             ahead_max: 0,
             look_ahead_ms: 0,

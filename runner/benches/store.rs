@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{DueTime, MarkChanges, NewJob};
+use hourhand_core::job::{DueTime, MarkChanges, NewJob, Priority};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_harness::servers::redis_server::RedisServer;
@@ -191,6 +191,7 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
         let request = ClaimRequest {
             session: session.clone(),
             lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
+            lowest_priority: Priority::Low,
             due_max: batch.min(count - done),
             ahead_max: 0,
             look_ahead_ms: 0,

@@ -57,11 +57,11 @@ local function new_selection(lanes, indexes, keyed_lanes)
     return found
   end
 
-  local function add_entries(lane, part, found)
+  local function append_entries(list, lane, part, found)
     for i = 1, #found, 2 do
       local member = found[i]
       local own_lane = lane.with_keys and keyed_lanes.opened[member] and lane.with_keys or lane
-      entries[#entries + 1] = { lane = own_lane, part = part, member = member, due = found[i + 1] }
+      list[#list + 1] = { lane = own_lane, part = part, member = member, due = found[i + 1] }
     end
   end
 
@@ -72,11 +72,11 @@ local function new_selection(lanes, indexes, keyed_lanes)
       return 0
     end
 
-    local sources, reads_by_lane, counts = {}, {}, {}
+    local sources, taken_by_lane, counts = {}, {}, {}
     for _, lane in ipairs(lanes) do
       if not lane.is_merged and (from == '-inf' or lane.group.may_prefetch) then
         sources[#sources + 1] = lane
-        reads_by_lane[lane] = {}
+        taken_by_lane[lane] = {}
       end
     end
 
@@ -85,16 +85,22 @@ local function new_selection(lanes, indexes, keyed_lanes)
       local allowed = min(ask, group.room or ask)
       local found = allowed > 0 and read_next(lane, part, from, to, allowed, counts) or {}
 
-      table.insert(reads_by_lane[lane], found)
+      append_entries(taken_by_lane[lane], lane, part, found)
       group.room = group.room and group.room - #found / 2
       return #found / 2
     end)
 
+    -- Each lane's first entry comes before the others, because a claim may end at its limit of bytes.
     for _, lane in ipairs(sources) do
-      for _, found in ipairs(reads_by_lane[lane]) do
-        add_entries(lane, part, found)
+      entries[#entries + 1] = taken_by_lane[lane][1]
+    end
+    for _, lane in ipairs(sources) do
+      local taken = taken_by_lane[lane]
+      for i = 2, #taken do
+        entries[#entries + 1] = taken[i]
       end
     end
+
     for lane, count in pairs(counts) do
       local key = lane[part]
       if count > 0 then

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use hourhand_client::{AcceptedJob, Client};
-use hourhand_core::job::{DueTime, JobState, JobView, MarkChanges, NewJob, OnConflict, facts};
+use hourhand_core::job::{
+    DueTime, JobState, JobView, MarkChanges, NewJob, OnConflict, Priority, facts,
+};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{
@@ -103,6 +105,7 @@ impl Site {
                 },
                 5,
             )],
+            lowest_priority: Priority::Low,
             due_max: 0,
             ahead_max: 1,
             look_ahead_ms: 2 * HOUR_MS,

@@ -149,6 +149,29 @@ fn a_run_has_its_job_and_its_steps_from_one_store() {
 }
 
 #[test]
+fn a_run_gets_the_event_that_only_the_target_of_a_second_copy_has_received() {
+    let [old, new] = [StoreKind::Sqlite; 2].map(Sagas::new);
+    let send = |sagas: &Sagas, name| {
+        let mut runner = sagas.here.runner(&[]);
+        sagas.parked("r", 1);
+        sagas.here.ok(&["send", "saga", "r", name, "1", "--wait"]);
+        runner.stop();
+    };
+    old.enqueue(&[saga("r", [json!({"wait": "go"}), json!({"wait": "paid"})])]);
+    send(&old, "note");
+    assert_eq!(copy(&old.store, &new, &[]), Some(0));
+    send(&new, "paid");
+
+    // So the job and its inbox come from the source again.
+    old.here.ok(&["job", "edit", "r", "--priority", "high"]);
+    assert_eq!(copy(&old.store, &new, &[]), Some(0));
+
+    new.enqueue(&[event("r", "go", 1)]);
+    let _runner = new.here.runner(&[]);
+    new.here.job_in("r", "completed");
+}
+
+#[test]
 fn runs_of_three_shards_get_their_events_and_the_results_of_their_children() {
     let cluster = Cluster::start();
     let here = Hourhand::patient(&cluster.url(), &["saga"]);

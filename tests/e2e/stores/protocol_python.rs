@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use hourhand_core::job::{NewJob, OnConflict};
+use hourhand_core::job::{NewJob, OnConflict, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::{
@@ -70,6 +70,7 @@ async fn claim(store: &RedisStore, kind: &str) -> Vec<hourhand_store::ClaimedJob
             },
             5,
         )],
+        lowest_priority: Priority::Low,
         due_max: 10,
         ahead_max: 0,
         look_ahead_ms: 0,

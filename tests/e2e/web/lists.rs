@@ -102,6 +102,7 @@ impl Site {
             let request = ClaimRequest {
                 session: SessionId("test".into()),
                 lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
+                lowest_priority: Priority::Low,
                 due_max: some.len(),
                 ahead_max: 0,
                 look_ahead_ms: 0,

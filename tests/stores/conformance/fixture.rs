@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{JobState, JobView, Mark, MarkChanges, NewJob};
+use hourhand_core::job::{JobState, JobView, Mark, MarkChanges, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_store::{
@@ -243,6 +243,7 @@ impl<'a> ManualRunner<'a> {
         ClaimRequest {
             session: self.session.clone(),
             lanes,
+            lowest_priority: Priority::Low,
             due_max,
             ahead_max: 0,
             look_ahead_ms: 0,

@@ -69,6 +69,8 @@ macro_rules! conformance {
                 priorities_are_strict_over_all_lanes
                 a_retry_keeps_its_priority
                 lanes_give_their_quotas_and_fill_the_rest_in_equal_parts
+                large_payloads_of_one_lane_leave_room_for_the_next_lane
+                jobs_below_the_lowest_priority_of_a_claim_stay
                 a_claim_tells_which_lanes_have_jobs_of_other_priorities
                 claim_ignores_unrequested_lanes
                 of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{MarkChanges, NewJob};
+use hourhand_core::job::{MarkChanges, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::{RedisOptions, RedisStore};
@@ -65,6 +65,7 @@ pub(crate) fn claim_of(
             },
             5,
         )],
+        lowest_priority: Priority::Low,
         due_max,
         ahead_max: 0,
         look_ahead_ms: 0,

@@ -9,7 +9,7 @@
 )]
 
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{DueTime, JobState, JobView, MarkChanges, NewJob};
+use hourhand_core::job::{DueTime, JobState, JobView, MarkChanges, NewJob, Priority};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_redis::{RedisOptions, RedisStore};
@@ -128,6 +128,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
         let request = ClaimRequest {
             session: session.clone(),
             lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
+            lowest_priority: Priority::Low,
             due_max: BATCH_MAX,
             ahead_max: 0,
             look_ahead_ms: 0,
@@ -349,6 +350,7 @@ async fn measure_redis_cpu_time_per_job() {
         let request = ClaimRequest {
             session: SessionId("worker".into()),
             lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
+            lowest_priority: Priority::Low,
             due_max: batch as usize,
             ahead_max: 0,
             look_ahead_ms: 0,

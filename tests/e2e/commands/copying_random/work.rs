@@ -226,6 +226,7 @@ impl World {
         let request = ClaimRequest {
             session: session.clone(),
             lanes: vec![LaneClaimRequest::new(lane, 100)],
+            lowest_priority: Priority::Low,
             due_max: self.rng.in_range(1..=4) as usize,
             ahead_max: 0,
             // A job that follows another one of its id is postponed beyond the test.

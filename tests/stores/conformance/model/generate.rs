@@ -9,7 +9,7 @@ mod ids;
 mod jobs;
 
 use hourhand_core::effects::JobProgress;
-use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob};
+use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
     BATCH_MAX, ClaimRequest, ClaimedJob, JobListQuery, JobRef, Lane, LaneClaimRequest, ListedLease,
@@ -276,6 +276,7 @@ fn random_claim(
     let mut request = ClaimRequest {
         session: runner.session.clone(),
         lanes,
+        lowest_priority: Priority::Low,
         due_max: random.pick(&[0, 1, 2, 3, 5, 8, 20]),
         ahead_max: if ahead { random.below(4) } else { 0 },
         look_ahead_ms: random.pick(&[0, 5, 20, 2 * FAR_MS]),

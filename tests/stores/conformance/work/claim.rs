@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::JobId;
 use hourhand_store::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimJobs, ClaimReply, ClaimRequest, CountJobs, Lane,
-    LaneClaimRequest, SessionId, Store, StoreError,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, CLAIM_LANES_MAX, ClaimJobs, ClaimReply, ClaimRequest,
+    CountJobs, Lane, LaneClaimRequest, SessionId, Store, StoreError,
 };
 
 use crate::fixture::*;
@@ -235,6 +235,45 @@ pub async fn lanes_give_their_quotas_and_fill_the_rest_in_equal_parts<B: Fixture
         let jobs = runner.send(request).await.jobs;
         let count_of = |kind| jobs.iter().filter(|job| job.lane == lane(kind)).count();
         assert_eq!(KINDS.map(count_of), expected, "{quotas:?}");
+    }
+}
+
+pub async fn large_payloads_of_one_lane_leave_room_for_the_next_lane<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let large = NewJob {
+        payload: vec![b'x'; BATCH_PAYLOAD_BYTES_MAX * 2 / 3].into(),
+        ..job("large")
+    };
+    for new in [&large, &large, &job("small")] {
+        enqueue_one(store, new).await;
+    }
+
+    let jobs = ManualRunner::new(store, "s")
+        .claim(&["large", "small"], 10)
+        .await;
+    let kinds = Vec::from_iter(jobs.iter().map(|claimed| claimed.job.kind.as_str()));
+    assert_eq!(kinds, ["large", "small"]);
+}
+
+pub async fn jobs_below_the_lowest_priority_of_a_claim_stay<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut runner = ManualRunner::new(store, "s");
+
+    for kinds in [&["a"][..], &["b", "c"]] {
+        let jobs = Priority::ALL.map(|priority| NewJob {
+            priority,
+            ..job(kinds[0])
+        });
+        enqueue_all(store, &jobs).await;
+
+        let request = ClaimRequest {
+            lowest_priority: Priority::Normal,
+            ..runner.request(kinds, 10)
+        };
+        let reply = runner.send(request).await;
+        let priorities = Vec::from_iter(reply.jobs.iter().map(|claimed| claimed.job.priority));
+        assert_eq!(priorities, [Priority::High, Priority::Normal]);
+        assert!(reply.heads[0].due_ms.is_some());
     }
 }
 
@@ -564,7 +603,7 @@ pub async fn sixty_four_lanes_fit_one_claim<B: Fixture>(fixture: B) {
     };
     let claimed = hand.send(request).await.jobs;
     assert_eq!(claimed.len(), 100);
-    let first: HashSet<&str> = claimed.iter().map(|c| c.job.kind.as_str()).collect();
+    let first: HashSet<&str> = claimed[..64].iter().map(|c| c.job.kind.as_str()).collect();
     assert_eq!(first.len(), 64, "each lane has its turn before any has two");
 }
 

@@ -118,7 +118,7 @@ impl ClaimClient {
         let (mut claimed, sent_at) = self.send_claim(&mut keyed_request).await?;
 
         for (&index, unkeyed_head) in keyed_indexes.iter().zip(unkeyed_heads) {
-            claimed.heads[index] = claimed.heads[index].or_earlier(unkeyed_head);
+            claimed.heads[index] = claimed.heads[index].merged_with(unkeyed_head);
         }
         Ok((claimed, sent_at))
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
+use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
 use hourhand_store::{
     BATCH_MAX, CLAIM_LANES_MAX, ClaimReply, ClaimRequest, ClaimedJob, Lane, LaneClaimRequest,
@@ -76,7 +77,7 @@ struct LaneListReadTiming {
 
 /// What the claimer does after it has checked its lanes and capacity.
 enum ClaimerNextStep {
-    Claim(Vec<LaneClaimRequest>),
+    Claim(Vec<LaneClaimRequest>, Priority),
     Wait(ClaimerWait),
 }
 
@@ -227,23 +228,25 @@ impl JobClaimer {
             None => 0,
         };
 
-        let lanes = match self.select_lanes(&mut capacity, horizon_ms, look_ahead_ms) {
-            ClaimerNextStep::Claim(lanes) => lanes,
-            ClaimerNextStep::Wait(ClaimerWait::UntilDue(_)) if self.has_backlog => {
-                // Nothing is due any more: the next jobs can be prefetched.
-                self.has_backlog = false;
-                return ClaimerWait::NoWait;
-            }
-            ClaimerNextStep::Wait(_)
-                if capacity.due > 0 && self.reporter.next_probe_in().is_zero() =>
-            {
-                vec![self.probe_lane()]
-            }
-            ClaimerNextStep::Wait(wait) => return wait,
-        };
+        let (lanes, lowest_priority) =
+            match self.select_lanes(&mut capacity, horizon_ms, look_ahead_ms) {
+                ClaimerNextStep::Claim(lanes, lowest_priority) => (lanes, lowest_priority),
+                ClaimerNextStep::Wait(ClaimerWait::UntilDue(_)) if self.has_backlog => {
+                    // Nothing is due any more: the next jobs can be prefetched.
+                    self.has_backlog = false;
+                    return ClaimerWait::NoWait;
+                }
+                ClaimerNextStep::Wait(_)
+                    if capacity.due > 0 && self.reporter.next_probe_in().is_zero() =>
+                {
+                    (vec![self.probe_lane()], Priority::Low)
+                }
+                ClaimerNextStep::Wait(wait) => return wait,
+            };
 
         let mut request = ClaimRequest {
             session: self.session.id.clone(),
+            lowest_priority,
             due_max: capacity.due.min(BATCH_MAX),
             ahead_max: capacity.prefetch.min(BATCH_MAX),
             look_ahead_ms,
@@ -294,12 +297,13 @@ impl JobClaimer {
             return ClaimerNextStep::Wait(ClaimerWait::UntilSlotFree(None));
         }
 
+        let free_slots = capacity.due.min(BATCH_MAX);
         let skipped = SkippedKinds::default();
         let writing_jobs = WritingJobCounts::default();
         let kind_limit =
             |kind: &Name| self.kind_limit(kind, *capacity, horizon_ms, &writing_jobs, &skipped);
         // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
-        let claim_max = capacity.due.min(BATCH_MAX) + capacity.prefetch.min(BATCH_MAX);
+        let claim_max = free_slots + capacity.prefetch.min(BATCH_MAX);
 
         let mut lanes = lane_watcher.lanes();
         let limits = self.limits_of_start_checks(&ClaimDemand {
@@ -317,18 +321,14 @@ impl JobClaimer {
         };
 
         let held = self.in_flight.held_slots();
-        let woken = lanes.wake_backlogs(capacity.due.min(BATCH_MAX), &held, max_jobs);
+        let woken = lanes.wake_backlogs(free_slots, &held, max_jobs);
         let mut selection = lanes.select_lanes(CLAIM_LANES_MAX, max_jobs);
         if !selection.lanes.is_empty() {
             lanes.sort_by_held_slots(&mut selection.lanes, &held);
             limits.restrict_claim(capacity, &mut selection.lanes);
-            lanes.assign_quotas(
-                &mut selection.lanes,
-                capacity.due.min(BATCH_MAX),
-                &held,
-                &woken,
-            );
-            return ClaimerNextStep::Claim(selection.lanes);
+            let restricted_slots = free_slots.min(capacity.due);
+            lanes.assign_quotas(&mut selection.lanes, restricted_slots, &held, &woken);
+            return ClaimerNextStep::Claim(selection.lanes, lanes.lowest_claimable_priority());
         }
         drop(lanes);
 

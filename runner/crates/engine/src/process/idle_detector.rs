@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::{JobState, JobView};
+use hourhand_core::job::{JobState, JobView, Priority};
 use hourhand_handlers::schedule::ScheduleSlot;
 use hourhand_store::{
     CLAIM_LANES_MAX, ClaimRequest, JobListQuery, Lane, LaneClaimRequest, LaneNextDue,
@@ -172,6 +172,7 @@ impl IdleDetector {
                     .iter()
                     .map(|lane| LaneClaimRequest::new(lane.clone(), 1))
                     .collect(),
+                lowest_priority: Priority::Low,
                 due_max: 0,
                 ahead_max: 0,
                 look_ahead_ms: 0,

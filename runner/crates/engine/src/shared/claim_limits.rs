@@ -66,6 +66,11 @@ impl ClaimLimits {
             for (position, claim) in positions.zip(sorted) {
                 *position = claim;
             }
+
+            // The lanes of a kind must follow each other again.
+            let kinds = Vec::from_iter(lanes.iter().map(|claim| claim.lane.kind.clone()));
+            lanes
+                .sort_by_cached_key(|claim| kinds.iter().position(|kind| *kind == claim.lane.kind));
         }
     }
 }

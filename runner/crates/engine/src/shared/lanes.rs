@@ -355,7 +355,15 @@ impl LaneScheduler {
         horizon_ms: u64,
         allows_suspect: bool,
     ) {
+        let turn_before_claim = self.turn;
         let reached_count = self.record_deliveries(claims, jobs);
+
+        // Resting lanes take equal turns, which would distort the weights.
+        let has_weighted_backlog = self.has_weights
+            && claims.iter().zip(heads).any(|(claim, head)| {
+                self.weight_of(&claim.lane.kind) > 1
+                    && head.due_ms.is_some_and(|ms| ms <= horizon_ms)
+            });
 
         for (LaneClaimRequest { lane, .. }, head) in claims.iter().zip(heads) {
             let Some(LaneDueState::Claiming(signalled_ms)) = self.state(lane) else {
@@ -372,7 +380,8 @@ impl LaneScheduler {
             let state = match next_due_ms {
                 None => LaneDueState::Empty,
                 Some(due_ms) if due_ms <= horizon_ms => {
-                    if signalled_ms.is_none() && self.may_rest(lane, head) {
+                    let may_rest = signalled_ms.is_none() && !has_weighted_backlog;
+                    if may_rest && self.may_rest(lane, head, turn_before_claim) {
                         LaneDueState::Resting
                     } else {
                         LaneDueState::Due

@@ -107,7 +107,7 @@ impl MultiShardClaim {
 
         let mut heads = vec![LaneNextDue::default(); request.lanes.len()];
         for ((_shard, index), next_due) in self.next_due_times {
-            heads[index] = heads[index].or_earlier(next_due);
+            heads[index] = heads[index].merged_with(next_due);
         }
 
         let now_us = clock.map_or(0, |clock| clock.now_us());
@@ -318,6 +318,7 @@ impl ClusterStore {
             .collect();
         let request = ClaimRequest {
             lanes,
+            lowest_priority: lowest.min(claiming.remaining.lowest_priority),
             beat,
             session: claiming.remaining.session.clone(),
             ..claiming.remaining
@@ -325,7 +326,7 @@ impl ClusterStore {
 
         let cache = self.next_due_cache(shard);
         let cache_generation = cache.lock().generation;
-        let reply = self.shard(shard).claim_down_to(&request, lowest).await?;
+        let reply = self.shard(shard).claim(&request).await?;
 
         // Keep the slowest clock. The first shard with jobs replaces those without.
         let received_at = monotonic();
@@ -347,7 +348,9 @@ impl ClusterStore {
         claiming.damaged += reply.damaged;
 
         let now_ms = reply.now_us / 1_000;
-        let next_lower = Priority::ALL.into_iter().find(|lower| *lower > lowest);
+        let next_lower = Priority::ALL
+            .into_iter()
+            .find(|lower| *lower > request.lowest_priority);
         let last_due = reply
             .jobs
             .iter()
@@ -370,7 +373,7 @@ impl ClusterStore {
         let lanes = request.lanes.into_iter().map(|claim| claim.lane);
         cache.store_unless_stale(cache_generation, lanes.zip(reply.heads), highest_left);
 
-        match next_lower {
+        match next_lower.filter(|priority| *priority <= claiming.remaining.lowest_priority) {
             Some(priority) if has_more_by(now_ms + request.look_ahead_ms) => {
                 Ok(ShardBacklogAfterClaim::LowerPriority(priority))
             }

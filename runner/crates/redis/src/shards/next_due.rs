@@ -88,7 +88,7 @@ impl NextDueTimeCache {
         self.highest_priority = None;
 
         if let Some(next_due) = self.lanes.get_mut(lane) {
-            *next_due = next_due.or_earlier(LaneNextDue::of_any_priority(Some(due_ms)));
+            *next_due = next_due.merged_with(LaneNextDue::of_any_priority(Some(due_ms)));
         }
     }
 
@@ -138,7 +138,7 @@ impl ClusterStore {
         let mut earliest = LaneNextDue::default();
         for shard in used_shards {
             let next_due = self.next_due_cache(shard).lock().get(lane)?;
-            earliest = earliest.or_earlier(next_due);
+            earliest = earliest.merged_with(next_due);
         }
 
         earliest.suspect_ms.is_none().then_some(earliest)

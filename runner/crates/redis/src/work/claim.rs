@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::job::{JobMarks, Priority};
+use hourhand_core::job::JobMarks;
 use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
@@ -39,7 +39,34 @@ impl ClaimJobs for RedisStore {
     }
 
     async fn claim(&self, request: &ClaimRequest) -> Result<ClaimReply, StoreError> {
-        self.claim_down_to(request, Priority::Low).await
+        check_claim(request)?;
+
+        // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes,
+        // unless they are among them.
+        let mut with_keyed_lane =
+            self.indexes_with_keyed_lane(request.lanes.iter().map(|claim| &claim.lane));
+        with_keyed_lane.retain(|index| {
+            let for_keys = request.lanes[*index].lane.for_keys();
+            request.lanes.iter().all(|claim| claim.lane != for_keys)
+        });
+
+        // A claim is never retried after a lost reply: it would take jobs twice. The runner finds
+        // those jobs in the list of leases and releases them, which doesn't count as an attempt.
+        let mut reply = match fast_path_lane(request) {
+            Some(claim) if with_keyed_lane.is_empty() => self.try_fast_claim(request, claim).await,
+            _ => Ok(Value::Nil),
+        };
+        if reply == Ok(Value::Nil) {
+            reply = self
+                .claim_with_general_script(request, &with_keyed_lane)
+                .await;
+        }
+
+        if matches!(reply, Err(StoreError::Unreachable(_))) {
+            // The runner lists the leases over the heartbeat connection, which may be dead too.
+            self.heartbeat_connection.try_disconnect();
+        }
+        read_claim_reply(reply?, request, &with_keyed_lane)
     }
 
     async fn give_keys(&self, jobs: &[JobKeyAssignment]) -> Result<u64, StoreError> {
@@ -91,51 +118,12 @@ impl ClaimJobs for RedisStore {
 }
 
 impl RedisStore {
-    /// Claims jobs of this priority and of higher ones.
-    pub(crate) async fn claim_down_to(
-        &self,
-        request: &ClaimRequest,
-        lowest: Priority,
-    ) -> Result<ClaimReply, StoreError> {
-        check_claim(request)?;
-
-        // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes,
-        // unless they are among them.
-        let mut with_keyed_lane =
-            self.indexes_with_keyed_lane(request.lanes.iter().map(|claim| &claim.lane));
-        with_keyed_lane.retain(|index| {
-            let for_keys = request.lanes[*index].lane.for_keys();
-            request.lanes.iter().all(|claim| claim.lane != for_keys)
-        });
-
-        // A claim is never retried after a lost reply: it would take jobs twice. The runner finds
-        // those jobs in the list of leases and releases them, which doesn't count as an attempt.
-        let mut reply = match fast_path_lane(request) {
-            Some(claim) if with_keyed_lane.is_empty() => {
-                self.try_fast_claim(request, claim, lowest).await
-            }
-            _ => Ok(Value::Nil),
-        };
-        if reply == Ok(Value::Nil) {
-            reply = self
-                .claim_with_general_script(request, &with_keyed_lane, lowest)
-                .await;
-        }
-
-        if matches!(reply, Err(StoreError::Unreachable(_))) {
-            // The runner lists the leases over the heartbeat connection, which may be dead too.
-            self.heartbeat_connection.try_disconnect();
-        }
-        read_claim_reply(reply?, request, &with_keyed_lane)
-    }
-
     /// The fast path, lua/work/claim_lane.lua. Returns nil, and claims nothing, if the claim needs
     /// the general script.
     async fn try_fast_claim(
         &self,
         request: &ClaimRequest,
         claim: &LaneClaimRequest,
-        lowest: Priority,
     ) -> Result<Value, StoreError> {
         let mut keys = self.keys.globals_named(&[
             "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes",
@@ -151,7 +139,7 @@ impl RedisStore {
         args.push(claim.lane.queue.as_str());
         args.push(claim.lane.kind.as_str());
         args.push_number(claim.max_attempts);
-        args.push(due_index_number(lowest));
+        args.push(due_index_number(request.lowest_priority));
 
         self.run_claim(&self.scripts.claim_lane, &keys, &args.slices())
             .await
@@ -163,14 +151,13 @@ impl RedisStore {
         &self,
         request: &ClaimRequest,
         with_keyed_lane: &[usize],
-        lowest: Priority,
     ) -> Result<Value, StoreError> {
         let mut args = leading_arguments(request);
         args.push_number(u8::from(request.suspect));
         args.push_number(BATCH_PAYLOAD_BYTES_MAX);
         args.push_number(request.beat);
         args.push_number(u8::from(self.publishes_due_times.load(Relaxed)));
-        args.push(due_index_number(lowest));
+        args.push(due_index_number(request.lowest_priority));
 
         let lanes = request
             .lanes
@@ -280,7 +267,7 @@ fn read_claim_reply(
     }
     let keyed_heads = heads.split_off(request.lanes.len());
     for (&index, keyed_head) in with_keyed_lane.iter().zip(keyed_heads) {
-        heads[index] = heads[index].or_earlier(keyed_head);
+        heads[index] = heads[index].merged_with(keyed_head);
     }
 
     let damaged = items.next_number()?;
@@ -360,7 +347,7 @@ fn read_claimed_jobs(
 fn parse_lane_next_due(text: &str) -> LaneNextDue {
     let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
     LaneNextDue {
-        due_ms: due.parse().ok(),
+        due_ms: due.trim_start_matches('+').parse().ok(),
         suspect_ms: suspect.parse().ok(),
         may_have_other_priorities: due.starts_with('+'),
     }

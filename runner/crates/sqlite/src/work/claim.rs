@@ -22,7 +22,7 @@ use crate::tables::lane_heads::{WaitingJobInserter, first_start_ms, first_starts
 use crate::tables::lanes::listed_lanes;
 use crate::tables::rows::{
     JOB_COLUMNS, JobHistoryRow, LANE_PARTS, PRIORITY_PARTS, PositionInLane, QuarantineReason,
-    SUSPECTS_PART, delete_waiting, quarantine_waiting, read_job,
+    SUSPECTS_PART, delete_waiting, lane_part, quarantine_waiting, read_job,
 };
 
 mod selection;
@@ -224,11 +224,12 @@ fn select_candidates(
         after_ms: i64::MIN,
         until_ms: now_ms,
     };
+    let parts = *PRIORITY_PARTS.start()..=lane_part(request.lowest_priority, 0);
     let mut due_left = request.due_max;
     if request.suspect && due_left > 0 {
         due_left -= select(SUSPECTS_PART, due, 1)?;
     }
-    for part in PRIORITY_PARTS {
+    for part in parts.clone() {
         due_left -= select(part, due, due_left)?;
     }
 
@@ -238,7 +239,7 @@ fn select_candidates(
         until_ms: now_ms.saturating_add(look_ahead_ms),
     };
     let mut prefetch_left = request.ahead_max;
-    for part in PRIORITY_PARTS {
+    for part in parts {
         prefetch_left -= select(part, upcoming, prefetch_left)?;
     }
 
@@ -292,7 +293,7 @@ fn heads_for_reply(
             head.suspect_ms = head.suspect_ms.map(|due_ms| due_ms.max(allowed_ms));
         }
 
-        heads[lane.request_index] = heads[lane.request_index].or_earlier(head);
+        heads[lane.request_index] = heads[lane.request_index].merged_with(head);
     }
     Ok(heads)
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
+use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -263,6 +264,7 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<LatencySummary, StoreE
     let request = ClaimRequest {
         session: SessionId(format!("doctor-{suffix}").into()),
         lanes: vec![LaneClaimRequest::new(lane, 1)],
+        lowest_priority: Priority::Low,
         due_max: 1,
         ahead_max: 1,
         look_ahead_ms: 2,

@@ -1,7 +1,7 @@
 //! A runner's claim, and the leased jobs that it returns.
 
 use bytes::Bytes;
-use hourhand_core::job::{Job, JobMarks};
+use hourhand_core::job::{Job, JobMarks, Priority};
 
 use crate::{Lane, SessionId};
 
@@ -114,13 +114,16 @@ pub struct ClaimRequest {
     ///
     /// Jobs of a higher priority come first, whatever their lane. Within a priority, each lane gives
     /// up to its quota, in this order. If the claim is not full then, the lanes that have more fill
-    /// it in equal parts. The jobs of a priority are returned lane by lane.
+    /// it in equal parts. Each lane's first job comes before the others, which follow lane by lane. So
+    /// the large payloads of one lane can't use up all bytes of each claim.
     ///
     /// A lane covers its jobs with and without keys, by due time. If its
     /// [lane for keys](Lane::for_keys) follows it in this list with other limits, each of the two
     /// uses its own limits. The jobs of the first lane are then claimed only for
     /// [`give_keys`](crate::ClaimJobs::give_keys). Like prefetched jobs, they have not started.
     pub lanes: Vec<LaneClaimRequest>,
+    /// Jobs of a lower priority stay.
+    pub lowest_priority: Priority,
     /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX).
     pub due_max: usize,
     /// Most jobs that become due within `look_ahead_ms` (prefetched jobs).
@@ -153,7 +156,7 @@ impl ClaimRequest {
                 .kind_max
                 .is_some_and(|max| of_kind.count() >= max as usize);
             if !is_kind_full {
-                earliest = earliest.or_earlier(*next_due);
+                earliest = earliest.merged_with(*next_due);
             }
         }
 
@@ -216,7 +219,7 @@ impl LaneNextDue {
     }
 
     /// Combines two parts of a lane.
-    pub fn or_earlier(self, other: Self) -> Self {
+    pub fn merged_with(self, other: Self) -> Self {
         Self {
             due_ms: earlier(self.due_ms, other.due_ms),
             suspect_ms: earlier(self.suspect_ms, other.suspect_ms),

@@ -117,7 +117,7 @@ struct LaneShare {
     has_more: bool,
 }
 
-/// Checks that the claimed jobs of one priority are the first ones of their lanes, lane by lane, and follow the quotas.
+/// Checks that the claimed jobs of one priority are the first ones of their lanes, are in order, and follow the quotas.
 fn check_quotas(
     open_lanes: &[&LaneClaimRequest],
     kind_quotas: &KindQuotas,
@@ -134,18 +134,23 @@ fn check_quotas(
     };
 
     let mut expected = Vec::new();
+    let mut further = Vec::new();
     let mut shares = Vec::new();
     for LaneClaimRequest { lane, quota, .. } in open_lanes {
         let of_kind = available.keys().filter(|other| other.kind == lane.kind);
         let has_room = of_kind.map(claimed_from).sum::<usize>() < kind_quotas.left(&lane.kind);
 
-        expected.extend_from_slice(&available_in(lane)[..claimed_from(lane)]);
+        if let [first, others @ ..] = &available_in(lane)[..claimed_from(lane)] {
+            expected.push(first.clone());
+            further.extend_from_slice(others);
+        }
         shares.push(LaneShare {
             quota: *quota as usize,
             claimed: claimed_from(lane),
             has_more: has_room && claimed_from(lane) < available_in(lane).len(),
         });
     }
+    expected.extend(further);
     ensure!(
         without(claimed, postponed) == without(&expected, postponed),
         "the jobs are {claimed:?}, expected {expected:?}"

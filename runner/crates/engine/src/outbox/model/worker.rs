@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::notes::CompletionNote;
-use hourhand_core::job::{Job, MarkChanges, facts};
+use hourhand_core::job::{Job, MarkChanges, Priority, facts};
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_harness::random::SeededRng;
 use hourhand_sql::receipts::ReceiptKey;
@@ -128,6 +128,7 @@ impl SimulatedRunner {
                 .into_iter()
                 .map(|lane| LaneClaimRequest::new(lane, 1_000))
                 .collect(),
+            lowest_priority: Priority::Low,
             due_max: DUE_MAX,
             ahead_max: 0,
             look_ahead_ms: 0,

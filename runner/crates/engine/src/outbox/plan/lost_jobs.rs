@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::{DueTime, IdReservation, JobView, NewJob, OnConflict};
+use hourhand_core::job::{DueTime, IdReservation, JobState, JobView, NewJob, OnConflict};
 use hourhand_core::names::Name;
 use hourhand_core::outbox::{OutboxRowId, OutboxRowResult};
 use hourhand_store::work::outbox_rows::IdCollisionRule;

@@ -1,12 +1,13 @@
 //! Claims backlogs of short jobs deeply: many jobs from each of a few lanes.
 //!
-//! In a store's call, each lane costs as much as several jobs. So a lane *rests* once it has delivered [`DEPTH`] short jobs in
-//! a row and still has more. Each claim *wakes* only as many resting lanes as it takes to fill it, in turns. All other lanes
-//! are named as usual, so one that has just become due gets into the next claim.
+//! In a store's call, each lane costs as much as several jobs. So a lane *rests* once it has delivered [`JOBS_PER_TURN`] short
+//! jobs in a row and still has more: claims don't name it. Each claim *wakes* only as many resting lanes as it takes to fill
+//! it, in turns. All other lanes are named as usual, so one that has just become due gets into the next claim.
 //!
-//! A claim can't see a job of another priority in a lane that it doesn't name. So only a lane without such jobs rests, and a
-//! signal wakes it.
+//! A store can't apply priorities to a lane that the claim doesn't name. So only a lane whose jobs are all normal rests, a
+//! signal wakes it, and no job of low priority is claimed while a lane rests.
 
+use hourhand_core::job::Priority;
 use hourhand_core::names::Name;
 use hourhand_store::{CLAIM_LANES_MAX, ClaimedJob, Lane, LaneNextDue};
 
@@ -14,18 +15,40 @@ use super::{LaneDueState, LaneScheduler};
 use crate::shared::held_slots::HeldSlots;
 
 /// About how many jobs a claim takes from a lane that it has woken.
-pub(super) const DEPTH: usize = 16;
+pub(super) const JOBS_PER_TURN: usize = 16;
+/// The other half of a claim's lanes is for those that don't rest.
+const WOKEN_KINDS_MAX: usize = CLAIM_LANES_MAX / 2;
 
 /// The kinds that a claim has woken.
 #[derive(Default)]
 pub(crate) struct WokenKinds {
     pub(super) names: Vec<Name>,
-    /// How many kinds with resting lanes there are for each of them. It gets the shares of all these.
-    pub(super) stands_for: u32,
+    /// They also take the shares of the kinds that go on resting. With 4 of 300 woken, each gets 75 shares.
+    pub(super) share_multiplier: u32,
+}
+
+/// A woken kind, and how many more of its jobs may start.
+struct KindWithRoom {
+    name: Name,
+    room: usize,
+}
+
+impl KindWithRoom {
+    /// Returns the number of jobs in the kind's next turn.
+    fn take_turn(&mut self) -> usize {
+        let jobs = self.room.min(JOBS_PER_TURN);
+        self.room -= jobs;
+        jobs
+    }
+}
+
+/// Held slots count only in whole turns. Otherwise one long job would keep its lane behind all that hold none.
+fn held_turns(slots: u32) -> usize {
+    slots as usize / JOBS_PER_TURN
 }
 
 impl LaneScheduler {
-    /// Counts the jobs of a claim towards the rest of their lanes. Call it before [`Self::on_claim_reply`].
+    /// Counts the jobs of a claim, to find backlogs of short jobs. Call it before [`Self::on_claim_reply`].
     pub(crate) fn count_short_jobs(
         &mut self,
         jobs: &[ClaimedJob],
@@ -46,73 +69,100 @@ impl LaneScheduler {
         }
     }
 
-    /// Whether a lane rests that a claim has left with due jobs.
-    pub(super) fn may_rest(&self, lane: &Lane, head: &LaneNextDue) -> bool {
+    /// Whether a lane that still has due jobs may skip the next claims. `turn_before_claim` is the scheduler's turn before it
+    /// recorded this claim's jobs: a lane that got none has not had its turn.
+    pub(super) fn may_rest(&self, lane: &Lane, head: &LaneNextDue, turn_before_claim: u64) -> bool {
         let Some(kind) = self.kinds.get(&lane.kind) else {
             return false;
         };
         let in_a_row = kind.turns.short_jobs_in_a_row.get(&lane.queue);
+        let delivered = kind.turns.delivered_by_queue.get(&lane.queue);
 
-        // Resting kinds take equal turns.
-        kind.settings.weight == 1
-            && in_a_row.is_some_and(|jobs| *jobs >= DEPTH)
+        in_a_row.is_some_and(|jobs| *jobs >= JOBS_PER_TURN)
+            && delivered.is_some_and(|turn| *turn > turn_before_claim)
             && !head.may_have_other_priorities
             && head.suspect_ms.is_none()
     }
 
-    /// Wakes enough lanes to fill `free_slots`: first those of the kinds that hold the fewest slots, and then those that have
-    /// rested longest. `max_jobs` is that of [`Self::select_lanes`].
+    /// The lowest priority that the next claim may take. Call it after [`Self::wake_backlogs`].
+    pub(crate) fn lowest_claimable_priority(&self) -> Priority {
+        if self.kinds.values().any(|kind| !kind.resting.is_empty()) {
+            Priority::Normal
+        } else {
+            Priority::Low
+        }
+    }
+
+    /// Wakes enough lanes to fill `free_slots`. `max_jobs` is that of [`Self::select_lanes`].
     pub(crate) fn wake_backlogs(
         &mut self,
         free_slots: usize,
         held: &HeldSlots,
         max_jobs: impl Fn(&Name) -> Option<u32>,
     ) -> WokenKinds {
-        let with_resting = self
-            .kinds
-            .iter()
-            .filter(|(_, kind)| !kind.resting.is_empty());
-        let mut in_turn: Vec<_> = with_resting
-            .map(|(name, kind)| (held.of_kind(name), kind.turns.woken, name.clone()))
-            .collect();
-        in_turn.sort_unstable_by_key(|(slots, woken, _)| (*slots, *woken));
-
-        // One lane of each kind. That of a kind that may start no job adds nothing, and the selection skips it.
+        let resting_kinds = self.resting_kinds_in_turn(held);
         let mut slots_left = free_slots;
         let mut woken = Vec::new();
-        for (_, _, name) in &in_turn {
-            if slots_left == 0 || woken.len() == CLAIM_LANES_MAX / 2 {
+        let mut blocked_count = 0;
+
+        for name in &resting_kinds {
+            if slots_left == 0 || woken.len() == WOKEN_KINDS_MAX {
                 break;
             }
 
             let room = max_jobs(name).map_or(usize::MAX, |max| max as usize);
-            self.wake_next_lane(name, held);
-            if room > 0 {
-                slots_left = slots_left.saturating_sub(room.min(DEPTH));
-                woken.push((name.clone(), room.saturating_sub(DEPTH)));
+            if room == 0 {
+                // Its lanes must not hold back low jobs, and the selection reports why they wait.
+                while self.wake_next_lane(name, held) {}
+                blocked_count += 1;
+            } else {
+                let mut kind = KindWithRoom {
+                    name: name.clone(),
+                    room,
+                };
+                self.wake_next_lane(name, held);
+                slots_left = slots_left.saturating_sub(kind.take_turn());
+                woken.push(kind);
             }
         }
-        let names: Vec<Name> = woken.iter().map(|(name, _)| name.clone()).collect();
 
-        // Further lanes of those kinds, round by round.
-        while slots_left > 0 && !woken.is_empty() {
-            woken.retain_mut(|(name, room)| {
-                let is_woken = slots_left > 0 && *room > 0 && self.wake_next_lane(name, held);
+        let names = Vec::from_iter(woken.iter().map(|kind| kind.name.clone()));
+        self.wake_further_lanes(woken, slots_left, held);
+
+        let share_multiplier = (resting_kinds.len() - blocked_count).div_ceil(names.len().max(1));
+        WokenKinds {
+            names,
+            share_multiplier: share_multiplier as u32,
+        }
+    }
+
+    /// First the kinds that hold the fewest slots, and among them those that were woken least recently.
+    fn resting_kinds_in_turn(&self, held: &HeldSlots) -> Vec<Name> {
+        let mut kinds = Vec::from_iter(
+            self.kinds
+                .iter()
+                .filter(|(_, kind)| !kind.resting.is_empty()),
+        );
+        kinds.sort_by_cached_key(|(name, kind)| (held_turns(held.of_kind(name)), kind.turns.woken));
+        kinds.into_iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Each round wakes another lane of each kind that has one, and has room for it.
+    fn wake_further_lanes(
+        &mut self,
+        mut kinds: Vec<KindWithRoom>,
+        mut slots_left: usize,
+        held: &HeldSlots,
+    ) {
+        while slots_left > 0 && !kinds.is_empty() {
+            kinds.retain_mut(|kind| {
+                let is_woken =
+                    slots_left > 0 && kind.room > 0 && self.wake_next_lane(&kind.name, held);
                 if is_woken {
-                    slots_left = slots_left.saturating_sub(DEPTH.min(*room));
-                    *room = room.saturating_sub(DEPTH);
+                    slots_left = slots_left.saturating_sub(kind.take_turn());
                 }
                 is_woken
             });
-        }
-
-        let still_resting = |(_, _, name): &&(u32, u64, Name)| {
-            !self.kinds[name].resting.is_empty() && !names.contains(name)
-        };
-        let represented = names.len() + in_turn.iter().filter(still_resting).count();
-        WokenKinds {
-            stands_for: represented.div_ceil(names.len().max(1)) as u32,
-            names,
         }
     }
 
@@ -125,7 +175,7 @@ impl LaneScheduler {
             queue: queue.clone(),
             kind: name.clone(),
         });
-        let Some(lane) = lanes.min_by_key(|lane| held.of_lane(lane)) else {
+        let Some(lane) = lanes.min_by_key(|lane| held_turns(held.of_lane(lane))) else {
             return false;
         };
 

@@ -44,7 +44,7 @@ pub(super) struct KindTurns {
     offered: u64,
     /// When a claim last returned one of its jobs.
     delivered: u64,
-    delivered_by_queue: HashMap<Name, u64>,
+    pub(super) delivered_by_queue: HashMap<Name, u64>,
     /// When one of its resting lanes was last woken.
     pub(super) woken: u64,
     /// By queue: how many short jobs it has delivered since it last had none due.

@@ -1,4 +1,4 @@
-//! Shares the free slots among the lanes of a claim. The stores take what they are told.
+//! Shares the free slots among the lanes of a claim. The store fills each lane's quota, and splits the rest equally.
 //!
 //! A slot goes to the kind that holds the fewest for its weight, and then to the queue of that kind that holds the fewest.
 
@@ -17,8 +17,8 @@ use crate::shared::held_slots::HeldSlots;
 struct Claimant {
     held: u32,
     weight: u32,
-    /// See [`WokenKinds::stands_for`]; 1 for all others.
-    stands_for: u32,
+    /// See [`WokenKinds::share_multiplier`]; 1 for all others.
+    share_multiplier: u32,
     /// The most slots that it may get.
     max: u32,
 }
@@ -28,16 +28,16 @@ impl Claimant {
         Self {
             held,
             weight: 1,
-            stands_for: 1,
+            share_multiplier: 1,
             max: u32::MAX,
         }
     }
 
-    /// Orders claimants for their next slot. Each gets `weight` slots in a round. One that stands for others gets their slots
-    /// too, after everyone has had their own.
+    /// Orders claimants for their next slot. Each gets `weight` slots in a round. A woken kind gets its further
+    /// shares only after everyone has had a first.
     fn rank(self, given: u32) -> (u32, u32) {
         let own_round = (self.held + given) / self.weight;
-        (own_round / self.stands_for, own_round)
+        (own_round / self.share_multiplier, own_round)
     }
 }
 
@@ -67,7 +67,7 @@ fn share(slots: u32, claimants: &[Claimant]) -> Vec<u32> {
 }
 
 impl LaneScheduler {
-    fn weight_of(&self, kind: &Name) -> u32 {
+    pub(super) fn weight_of(&self, kind: &Name) -> u32 {
         self.kinds
             .get(kind)
             .map_or(1, |kind| kind.settings.weight.max(1))
@@ -97,8 +97,8 @@ impl LaneScheduler {
         let as_claimant = |LaneClaimRequest { lane, kind_max, .. }: &LaneClaimRequest| Claimant {
             held: held.of_kind(&lane.kind),
             weight: self.weight_of(&lane.kind),
-            stands_for: if woken.names.contains(&lane.kind) {
-                woken.stands_for
+            share_multiplier: if woken.names.contains(&lane.kind) {
+                woken.share_multiplier
             } else {
                 1
             },

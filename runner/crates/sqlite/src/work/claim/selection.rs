@@ -74,6 +74,8 @@ pub(super) fn select_by_quotas(
         equal_part = left.checked_div(sources.len()).map(|part| part.max(1));
     }
 
+    let mut taken_by_lane = Vec::from_iter(taken_by_lane.into_iter().map(Vec::into_iter));
+    candidates.extend(taken_by_lane.iter_mut().filter_map(Iterator::next));
     candidates.extend(taken_by_lane.into_iter().flatten());
     Ok(limit - left)
 }

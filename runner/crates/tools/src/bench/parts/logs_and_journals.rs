@@ -2,7 +2,7 @@
 
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
-use hourhand_core::job::DueTime;
+use hourhand_core::job::{DueTime, Priority};
 use hourhand_core::names::Name;
 use hourhand_store::{
     ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaimRequest, LogWrite, SessionId,
@@ -94,6 +94,7 @@ async fn claim_jobs(
         let request = ClaimRequest {
             session: SessionId("plan".into()),
             lanes: vec![LaneClaimRequest::new(lane, 1)],
+            lowest_priority: Priority::Low,
             due_max: JOBS_PER_CALL,
             ahead_max: 0,
             look_ahead_ms: 0,

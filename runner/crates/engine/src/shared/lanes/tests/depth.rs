@@ -1,8 +1,10 @@
 //! Deep claims from backlogs of short jobs.
 
+use hourhand_core::job::Priority;
+
 use super::backlogs::backlogs;
 use super::*;
-use crate::shared::lanes::backlogs::DEPTH;
+use crate::shared::lanes::backlogs::JOBS_PER_TURN;
 
 const FREE_SLOTS: usize = 64;
 
@@ -55,7 +57,7 @@ impl BusyRunner {
 
     /// Claims until each lane has had the chance to rest.
     fn settled(mut self) -> Self {
-        self.jobs_by_lane(3 * self.scheduler.all_lanes.len() * DEPTH / FREE_SLOTS + 3);
+        self.jobs_by_lane(3 * self.scheduler.all_lanes.len() * JOBS_PER_TURN / FREE_SLOTS + 3);
         self
     }
 
@@ -80,14 +82,15 @@ impl BusyRunner {
 fn backlogs_of_short_jobs_are_claimed_from_few_lanes_and_evenly_over_time() {
     for (kinds, queues) in [(300, 1), (1, 300), (30, 10), (2, 150)] {
         let mut runner = BusyRunner::new(kinds, queues).settled();
-        assert_eq!(runner.claim().len(), FREE_SLOTS / DEPTH);
+        assert_eq!(runner.claim().len(), FREE_SLOTS / JOBS_PER_TURN);
         assert!(runner.scheduler.has_due() && !runner.scheduler.are_empty());
         assert_eq!(runner.scheduler.claimable_kinds().count(), kinds);
 
-        let jobs = runner.jobs_by_lane(2 * 300 * DEPTH / FREE_SLOTS);
+        let jobs = runner.jobs_by_lane(2 * 300 * JOBS_PER_TURN / FREE_SLOTS);
         assert_eq!(jobs.len(), 300);
         assert!(
-            jobs.values().all(|jobs| *jobs as usize == 2 * DEPTH),
+            jobs.values()
+                .all(|jobs| *jobs as usize == 2 * JOBS_PER_TURN),
             "{jobs:?}"
         );
     }
@@ -112,7 +115,7 @@ fn a_lane_that_has_just_become_due_gets_into_each_claim_until_it_has_had_a_whole
 
     runner.scheduler.on_due_signal(&login, 1);
     runner.scheduler.mark_due_lanes(1, true);
-    for _ in 0..DEPTH {
+    for _ in 0..JOBS_PER_TURN {
         assert_eq!(runner.quota_in_next_claim(&login), Some(1));
     }
     assert_eq!(runner.scheduler.state(&login), Some(LaneDueState::Resting));
@@ -140,8 +143,14 @@ fn a_lane_whose_jobs_begin_to_hang_gets_no_further_turn() {
     for (kinds, queues) in [(30, 1), (1, 30)] {
         let mut runner = BusyRunner::new(kinds, queues).settled();
         let hanging = lane("k0-0", "k0");
-        runner.held.add(&hanging.kind, &hanging.queue);
 
+        // One long job changes little.
+        runner.held.add(&hanging.kind, &hanging.queue);
+        assert!(runner.jobs_by_lane(8)[&hanging] as usize >= JOBS_PER_TURN - 1);
+
+        for _ in 1..JOBS_PER_TURN {
+            runner.held.add(&hanging.kind, &hanging.queue);
+        }
         assert!(!runner.jobs_by_lane(50).contains_key(&hanging));
     }
 }
@@ -157,4 +166,36 @@ fn kinds_at_their_limits_leave_no_slot_unused() {
             FREE_SLOTS
         );
     }
+}
+
+#[test]
+fn low_jobs_wait_only_for_resting_lanes_that_may_start() {
+    let mut runner = BusyRunner::new(10, 3).settled();
+    let scheduler = &mut runner.scheduler;
+
+    scheduler.wake_backlogs(FREE_SLOTS, &runner.held, unlimited);
+    assert_eq!(scheduler.lowest_claimable_priority(), Priority::Normal);
+
+    scheduler.wake_backlogs(FREE_SLOTS, &runner.held, |_| Some(0));
+    assert_eq!(scheduler.lowest_claimable_priority(), Priority::Low);
+}
+
+#[test]
+fn no_lane_rests_beside_the_backlog_of_a_kind_with_a_weight() {
+    let runner = BusyRunner {
+        scheduler: backlogs(20, 1, 5),
+        ..BusyRunner::new(1, 1)
+    };
+    assert_eq!(runner.settled().claim().len(), 20);
+}
+
+#[test]
+fn a_woken_lane_that_gets_no_job_keeps_its_turn() {
+    let mut runner = BusyRunner::new(1, 2).settled();
+    let scheduler = &mut runner.scheduler;
+
+    scheduler.wake_backlogs(1, &runner.held, unlimited);
+    let claims = scheduler.select_lanes(64, unlimited).lanes;
+    scheduler.on_claim_reply(&claims, &[head(1)], &[], 1, true);
+    assert_eq!(scheduler.state(&claims[0].lane), Some(LaneDueState::Due));
 }
