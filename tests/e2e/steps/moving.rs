@@ -149,26 +149,39 @@ fn a_run_has_its_job_and_its_steps_from_one_store() {
 }
 
 #[test]
-fn a_run_gets_the_event_that_only_the_target_of_a_second_copy_has_received() {
+fn a_run_gets_the_events_that_only_the_target_of_a_second_copy_has_received() {
     let [old, new] = [StoreKind::Sqlite; 2].map(Sagas::new);
-    let send = |sagas: &Sagas, name| {
+    let send_prices = |sagas: &Sagas, prices: &[&str]| {
         let mut runner = sagas.here.runner(&[]);
         sagas.parked("r", 1);
-        sagas.here.ok(&["send", "saga", "r", name, "1", "--wait"]);
+        for price in prices {
+            sagas.here.ok(&[
+                "send",
+                "saga",
+                "r",
+                "price",
+                price,
+                "--event-id",
+                price,
+                "--wait",
+            ]);
+        }
         runner.stop();
     };
-    old.enqueue(&[saga("r", [json!({"wait": "go"}), json!({"wait": "paid"})])]);
-    send(&old, "note");
+    let waits =
+        ["go", "price", "price", "price", "price", "price"].map(|name| json!({"wait": name}));
+    old.enqueue(&[saga("r", waits)]);
+    send_prices(&old, &["1"]);
     assert_eq!(copy(&old.store, &new, &[]), Some(0));
-    send(&new, "paid");
+    send_prices(&new, &["2", "3", "4", "5"]);
 
     // So the job and its inbox come from the source again.
     old.here.ok(&["job", "edit", "r", "--priority", "high"]);
     assert_eq!(copy(&old.store, &new, &[]), Some(0));
 
-    new.enqueue(&[event("r", "go", 1)]);
+    new.enqueue(&[event("r", "go", 0)]);
     let _runner = new.here.runner(&[]);
-    new.here.job_in("r", "completed");
+    assert_eq!(new.result("r"), json!([0, 1, 2, 3, 4, 5]));
 }
 
 #[test]

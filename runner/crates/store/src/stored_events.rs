@@ -5,7 +5,7 @@
 
 use hourhand_core::effects::STATE_VALUE_BYTES_MAX;
 use hourhand_core::steps::event::WorkflowEventRef;
-use hourhand_core::steps::inbox::EventInbox;
+use hourhand_core::steps::inbox::{EventInbox, InboxPosition};
 use hourhand_core::steps::stored::{WorkflowRunKey, WorkflowStateEntryHeader};
 
 /// The key of an event's entry in the bucket of steps.
@@ -38,15 +38,25 @@ impl StoredEventKey {
         self.inbox.event_list_key()
     }
 
-    /// The inbox with this event in front, from the stored values of both. `None` if it is listed already, if there is no
-    /// room, or if a value is damaged.
-    pub fn listed_in(&self, event: &[u8], inbox: Option<&[u8]>) -> Option<Vec<u8>> {
+    /// Whether the event has an id. Those of version 0.4 have none.
+    pub fn has_id(&self) -> bool {
+        self.event.id.is_some()
+    }
+
+    /// The inbox with this event, from the stored values of both. `None` if the inbox knows it, if there is no room, or if a
+    /// value is damaged.
+    pub fn listed_in(
+        &self,
+        event: &[u8],
+        inbox: Option<&[u8]>,
+        position: InboxPosition,
+    ) -> Option<Vec<u8>> {
         let (header, body) = WorkflowStateEntryHeader::split(inbox.unwrap_or(event))?;
         let mut list: EventInbox = match inbox {
             Some(_) => serde_json::from_slice(body).ok()?,
             None => EventInbox::default(),
         };
-        if !list.list_first(&self.event) {
+        if !list.list_stored(&self.event, position) {
             return None;
         }
 

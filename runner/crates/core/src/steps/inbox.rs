@@ -30,6 +30,13 @@ pub struct EventInbox {
     dropped: BTreeMap<String, u64>,
 }
 
+/// Where [`EventInbox::list_stored`] puts an event.
+#[derive(Debug, Clone, Copy)]
+pub enum InboxPosition {
+    Oldest,
+    Newest,
+}
+
 /// An event, and what the store has of its run.
 #[derive(Debug)]
 pub struct IncomingWorkflowEvent<'a> {
@@ -114,13 +121,17 @@ impl EventInbox {
         })
     }
 
-    /// Lists an event that is stored already, as the oldest. False if it is listed.
-    pub fn list_first(&mut self, event: &WorkflowEventRef) -> bool {
-        let is_new = !self.events.contains(event);
-        if is_new {
-            self.events.insert(0, event.clone());
+    /// Lists an event that is stored already. False if it is listed, or was read before a hand-over.
+    pub fn list_stored(&mut self, event: &WorkflowEventRef, position: InboxPosition) -> bool {
+        if self.events.contains(event) || self.read_earlier.contains(event) {
+            return false;
         }
-        is_new
+
+        match position {
+            InboxPosition::Oldest => self.events.insert(0, event.clone()),
+            InboxPosition::Newest => self.events.push(event.clone()),
+        }
+        true
     }
 
     /// The events that none of these steps has read, the oldest first.

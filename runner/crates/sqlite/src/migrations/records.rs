@@ -1,5 +1,6 @@
 //! Converts the schedules, the canaries and the inboxes of workflows, by the rules that both stores share.
 
+use hourhand_core::steps::inbox::InboxPosition;
 use hourhand_core::steps::stored::BUCKET;
 use hourhand_store::migration::{convert_canaries, convert_schedule};
 use hourhand_store::stored_events::StoredEventKey;
@@ -27,7 +28,9 @@ pub(super) fn convert_all(connection: &Connection) -> rusqlite::Result<()> {
         "SELECT ns, CAST(bucket AS BLOB), CAST(key AS BLOB) FROM state WHERE bucket = '{BUCKET}' AND key GLOB '*@*'"
     );
     for (ns, _bucket, key) in read_texts(connection, &select)? {
-        if let Some(event) = StoredEventKey::parse(&key) {
+        if let Some(event) = StoredEventKey::parse(&key)
+            && !event.has_id()
+        {
             list_event(connection, ns, &key, &event)?;
         }
     }
@@ -67,7 +70,7 @@ fn list_event(
     let inbox_key = event.inbox_key();
     let (value, version) = read_entry(key)?;
     let inbox = read_entry(&inbox_key).optional()?.map(|(value, _)| value);
-    let Some(listed) = event.listed_in(&value, inbox.as_deref()) else {
+    let Some(listed) = event.listed_in(&value, inbox.as_deref(), InboxPosition::Oldest) else {
         return Ok(());
     };
 

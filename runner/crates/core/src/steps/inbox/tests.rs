@@ -192,6 +192,11 @@ fn a_hand_over_keeps_unread_events_and_read_ids() {
     run.inbox = run.inbox.handed_over(&run.steps);
     run.steps.clear();
     assert_eq!(run.send("price@a", "1"), Repeat);
+    let read_earlier = WorkflowEventRef {
+        name: "price".to_owned(),
+        id: Some("a".to_owned()),
+    };
+    assert!(!run.inbox.list_stored(&read_earlier, InboxPosition::Newest));
     assert_eq!([run.read("price"), run.read("price")], ["2", TIMED_OUT]);
 }
 

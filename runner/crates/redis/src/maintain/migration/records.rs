@@ -1,5 +1,6 @@
 //! Converts the schedules, the canaries and the inboxes of workflows, by the rules that both stores share.
 
+use hourhand_core::steps::inbox::InboxPosition;
 use hourhand_core::steps::stored::bucket;
 use hourhand_store::StoreError;
 use hourhand_store::migration::{convert_canaries, convert_schedule};
@@ -60,7 +61,9 @@ impl RedisStore {
             while !entries.is_empty() {
                 let key = entries.next_text()?;
                 let entry = entries.next_bytes()?;
-                if let Some(event) = StoredEventKey::parse(&key) {
+                if let Some(event) = StoredEventKey::parse(&key)
+                    && !event.has_id()
+                {
                     self.list_event(&runs, &event, &entry).await?;
                 }
             }
@@ -79,7 +82,7 @@ impl RedisStore {
         let (version, value) = split_state_entry(entry);
         let inbox_value = inbox.as_deref().map(|inbox| split_state_entry(inbox).1);
 
-        if let Some(listed) = event.listed_in(value, inbox_value) {
+        if let Some(listed) = event.listed_in(value, inbox_value, InboxPosition::Oldest) {
             let args = [
                 "put_inbox".into(),
                 inbox_key.into(),

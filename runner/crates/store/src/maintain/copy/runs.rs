@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use hourhand_core::effects::{StateChange, StateEffects};
-use hourhand_core::steps::stored::{BUCKET, bucket};
+use hourhand_core::steps::inbox::InboxPosition;
+use hourhand_core::steps::stored::{BUCKET, WorkflowStateEntryHeader, bucket};
 
 use super::{CopyItem, CopyPlan, CopyPlanStep};
 use crate::stored_events::StoredEventKey;
@@ -70,13 +71,21 @@ impl CopyPlan {
 
     /// Call it after the writes. An inbox comes from one store, so it may lack the events of the other.
     pub(super) async fn list_kept_events(&self, target: &dyn Store) -> Result<(), StoreError> {
+        let mut events = Vec::new();
         for step in self.steps.values() {
             if let CopyItem::State(state) = step.thing()
                 && state.bucket.as_str() == BUCKET
                 && let Some(event) = StoredEventKey::parse(&state.entry.key)
+                && let Some((header, _)) = WorkflowStateEntryHeader::split(&state.entry.found.value)
             {
-                list_event(target, &state.entry.key, &event).await?;
+                let order = (header.sent_ms, state.entry.found.version);
+                events.push((order, &state.entry.key, event));
             }
+        }
+
+        events.sort_unstable_by_key(|(order, ..)| *order);
+        for (_, key, event) in events {
+            list_event(target, key, &event).await?;
         }
         Ok(())
     }
@@ -95,7 +104,8 @@ async fn list_event(
             return Ok(());
         };
         let inbox_value = inbox.as_ref().map(|inbox| &inbox.value[..]);
-        let Some(listed) = event.listed_in(&stored.value, inbox_value) else {
+        let Some(listed) = event.listed_in(&stored.value, inbox_value, InboxPosition::Newest)
+        else {
             return Ok(());
         };
 
