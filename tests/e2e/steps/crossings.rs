@@ -101,14 +101,17 @@ impl Sagas {
                 .unwrap()
                 .remove(0)
                 .job;
-            store
-                .set_state(
-                    &bucket(),
-                    &WorkflowRunKey::of(&job).event(&WorkflowEventRef::without_id(event)),
-                    &WorkflowStateEntryHeader::of(&job).with(b""),
-                )
-                .await
-                .unwrap();
+            let (run, header) = (WorkflowRunKey::of(&job), WorkflowStateEntryHeader::of(&job));
+            let inbox = header.encode_json(&json!({"events": [{"name": event}]}));
+            for (key, value) in [
+                (
+                    run.event(&WorkflowEventRef::without_id(event)),
+                    header.with(b""),
+                ),
+                (run.event_list_key(), inbox),
+            ] {
+                store.set_state(&bucket(), &key, &value).await.unwrap();
+            }
             let meta = vec![("hourhand.deadline".to_owned(), "@1".to_owned())];
             let edit = JobAmendment {
                 priority: None,

@@ -20,12 +20,12 @@ impl BulkCutoff {
         ms
     }
 
-    /// Whether a job continues one that was there at the cutoff, as its retry or its hand-over.
-    fn is_continued_by(self, view: &JobView) -> bool {
+    /// Whether a job continues one that was in these states at the cutoff, as its retry or its hand-over.
+    fn is_continued_by(self, view: &JobView, states: &[JobState]) -> bool {
         match self {
-            Self::AtRequest(ms) => view.job.is_hand_over() || was_retrying(view, ms),
+            Self::AtRequest(ms) => view.job.is_hand_over() || was_retrying(view, states, ms),
             // A hand-over doesn't show when its loop began, so the loop could be newer than this cutoff.
-            Self::Given(ms) => was_retrying(view, ms),
+            Self::Given(ms) => was_retrying(view, states, ms),
         }
     }
 }
@@ -111,7 +111,7 @@ impl BulkSelection {
     /// False for a job of the filter that came later.
     pub fn matched_at_cutoff(&self, view: &JobView) -> bool {
         is_unchanged_since(view, &self.query.states, self.cutoff.ms())
-            || self.follows_retries && self.cutoff.is_continued_by(view)
+            || self.follows_retries && self.cutoff.is_continued_by(view, &self.query.states)
             || self.includes_started_and_snoozed && existed_unmodified_since(view, self.cutoff.ms())
     }
 }
@@ -135,10 +135,16 @@ fn is_unchanged_since(view: &JobView, states: &[JobState], until_ms: u64) -> boo
         && existed_unmodified_since(view, until_ms)
 }
 
-/// Whether a job was retrying at `until_ms`, and has only failed again since.
-fn was_retrying(view: &JobView, until_ms: u64) -> bool {
-    let since_us = view.marks.get(Mark::RetryingSince);
-    since_us > 0 && since_us / 1_000 <= until_ms && existed_unmodified_since(view, until_ms)
+/// Whether a job waited for a retry at `until_ms`, and has only failed again since. If the states have running jobs, the retry
+/// may have been running then. That is known only of its last attempt.
+fn was_retrying(view: &JobView, states: &[JobState], until_ms: u64) -> bool {
+    let is_by_then = |at_us: u64| at_us > 0 && at_us / 1_000 <= until_ms;
+    let was_running = view.started_us.is_some_and(is_by_then)
+        && !is_by_then(view.marks.get(Mark::AttemptEndedAt));
+
+    is_by_then(view.marks.get(Mark::RetryingSince))
+        && (!was_running || states.contains(&JobState::Running))
+        && existed_unmodified_since(view, until_ms)
 }
 
 /// Whether a job existed at this time, and has neither ended nor been changed by anyone since.
@@ -185,6 +191,7 @@ mod tests {
         let with_marks = |marks: &[(Mark, u64)]| {
             let mut view = dead_job();
             view.state = JobState::Scheduled;
+            view.started_us = None;
             view.marks = JobMarks::default();
             for (mark, at_ms) in marks {
                 view.marks.set(*mark, at_ms * 1_000);
@@ -228,11 +235,11 @@ mod tests {
             ..dead_job()
         };
         let cutoff_ms = later.job.enqueued_ms - 1;
-        assert!(!BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later));
+        assert!(!BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &[]));
 
         let own_name = format!("{}/{}", later.job.queue, later.job.id);
         later.job.meta = vec![(META_PARENT.to_owned(), own_name)];
-        assert!(BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later));
-        assert!(!BulkCutoff::Given(cutoff_ms).is_continued_by(&later));
+        assert!(BulkCutoff::AtRequest(cutoff_ms).is_continued_by(&later, &[]));
+        assert!(!BulkCutoff::Given(cutoff_ms).is_continued_by(&later, &[]));
     }
 }
