@@ -124,8 +124,13 @@ class Installation:
 
     def details(self, version: str, job_ids: list[str]) -> Json:
         queues = self.command(version, "stats")["queues"]
+        jobs = {job_id: self.command(version, "job", "show", job_id) for job_id in job_ids}
+        for job in jobs.values():
+            # The reasons must stay. Their advice isn't stored, and each version words it in its own way.
+            job["waits_for"] = [wait["reason"] for wait in job["waits_for"]]
+
         return {
-            "jobs": {job_id: self.command(version, "job", "show", job_id) for job_id in job_ids},
+            "jobs": jobs,
             "queues": {queue["queue"]: queue for queue in queues},
             "batches": self.command(version, "batch", "list")["items"],
         }

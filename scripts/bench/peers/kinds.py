@@ -22,10 +22,10 @@ PARTS = {"run": "runner", "enqueue": "command"}
 
 # The rate over that of one kind, by part, store and number of kinds. A goal applies to both spreads.
 GOALS = {
-    ("run", "redis", 30): Goal(plain=0.5, package=0.55, target=0.8),
-    ("run", "redis", 300): Goal(plain=0.35, package=0.37, target=0.8),
-    ("run", "embedded", 30): Goal(plain=0.5, package=0.46, target=0.8),
-    ("run", "embedded", 300): Goal(plain=0.38, package=0.36, target=0.8),
+    ("run", "redis", 30): Goal(plain=0.65, package=0.55, target=0.8),
+    ("run", "redis", 300): Goal(plain=0.5, package=0.37, target=0.8),
+    ("run", "embedded", 30): Goal(plain=0.65, package=0.46, target=0.8),
+    ("run", "embedded", 300): Goal(plain=0.5, package=0.36, target=0.8),
     ("enqueue", "redis", 30): Goal(plain=0.8, package=0.74, target=0.8),
     ("enqueue", "redis", 300): Goal(plain=0.32, package=0.27, target=0.8),
     ("enqueue", "embedded", 30): Goal(plain=0.65, package=0.6, target=0.8),
