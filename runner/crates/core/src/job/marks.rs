@@ -115,6 +115,10 @@ impl JobMarks {
     /// Reads the stored text. Damaged parts are left out.
     pub fn parse(text: &str) -> Self {
         let mut marks = Self::default();
+        if text == NONE {
+            return marks;
+        }
+
         for part in text.split(',') {
             let (name, value) = part.split_once('=').unwrap_or((part, "1"));
             if let Some(mark) = words::named(&Mark::ALL, Mark::as_str, name)
