@@ -185,6 +185,7 @@ fn sleep(guest: &mut GuestInstanceData, (name, duration_ms): (String, u64)) -> R
 async fn caught_failure(guest: &mut GuestInstanceData, (): ()) -> Result<(String, bool)> {
     let step = step_cursor(guest)?.last_replayed();
 
+    // Version 0.4 stores no reason.
     let reason = step
         .and_then(|step| step.reason)
         .unwrap_or(FailureReason::Error);

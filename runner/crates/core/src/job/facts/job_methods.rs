@@ -83,7 +83,8 @@ impl Job {
         self.facts().follows()
     }
 
-    /// Whether its parent generated its id.
+    /// Whether its parent generated its id. Under version 0.3, a handler may have passed the key on
+    /// to another job.
     pub fn has_made_id(&self) -> bool {
         self.facts()
             .generated_id_prefix()
