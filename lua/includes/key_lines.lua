@@ -41,12 +41,10 @@ local function new_key_lines()
   end
 
   -- The gate of a job in a lane for keys, by the options of its record. One that comes after a batch gets a gate of its own
-  -- once that batch has ended: then it has the option `b`, or has been started by an earlier version. So does a job without
-  -- a key.
+  -- once that batch has ended: then it has the option `b`. So does a job without a key.
   local function gate_of(queue, lane, options, rid)
     local gate = gate_in(queue, lane, meta_in(options))
-    if not gate or (string.sub(gate, 1, 2) == 'b/'
-      and (string.sub(options, -2) == '\30b' or marks_of(redis.call('HGET', KEY.past, rid)).ran)) then
+    if not gate or (string.sub(gate, 1, 2) == 'b/' and string.sub(options, -2) == '\30b') then
       return own_gate(lane, rid)
     end
     return gate

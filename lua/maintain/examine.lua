@@ -162,11 +162,11 @@ local function examine_lease(lane, rid, seen)
 end
 
 -- Whether a newer job may have this job's id (includes/ids.lua). It may if the job has ended, even if it came back since, and
--- after its expiry or the start of a batch's last job. The migration may have missed the requeue in a full history.
+-- after its expiry or the start of a batch's last job.
 -- A resent outbox row can take an id too, and an event can take one with `@`.
 local function may_have_lost_id(job)
   local meta = meta_in(job.options)
-  return DONE[job.letter] or job.past.marks.requeued_us or job.past.events >= EVENTS_FIRST + EVENTS_LAST
+  return DONE[job.letter] or job.past.marks.requeued_us or job.past.marks.may_be_requeued
     or meta_value(meta, 'hourhand.id_until') == 'started' or meta_value(meta, 'hourhand.after_batch')
     or meta_value(meta, 'hourhand.deadline') or meta_value(meta, 'hourhand.expires_in')
     or meta_value(meta, 'hourhand.outbox_row') or string.find(job.id, '@', 1, true)

@@ -73,7 +73,7 @@ end
 local function convert_page(key, cursor, count, convert)
   local next_cursor, entries = unpack(redis.call('HSCAN', key, cursor, 'COUNT', count))
   for i = 1, #entries, 2 do
-    local value = convert(entries[i + 1])
+    local value = convert(entries[i + 1], entries[i])
     if value then
       redis.call('HSET', key, entries[i], value)
     end
@@ -201,12 +201,34 @@ local function with_request(record)
   return record
 end
 
--- Version 0.4 kept a fact that nothing reads any more.
-local function without_outbox_after(record)
-  if not record_value(record, 'hourhand.outbox_after') then
+local function without(record, name)
+  return record_changed(record, { options = options_with(record_parse('', record).options, name, nil) })
+end
+
+local function with_current_facts(record, rid)
+  local job = record_parse(rid, record)
+  if not job then
     return record
   end
-  return record_changed(record, { options = options_with(record_parse('', record).options, 'hourhand.outbox_after', nil) })
+
+  -- Version 0.4 kept a fact that nothing reads any more.
+  if record_value(record, 'hourhand.outbox_after') then
+    record = without(record, 'hourhand.outbox_after')
+  end
+
+  -- Under version 0.3, a handler may have passed this key on to a job whose id it had chosen.
+  local prefix = record_value(record, 'hourhand.made_id')
+  if prefix and string.sub(job.id, 1, #prefix) ~= prefix then
+    record = without(record, 'hourhand.made_id')
+  end
+
+  -- Early versions started the last job of a batch without giving it the option `b`.
+  local last_job = record_value(record, 'hourhand.after_batch') and stored(rid, record)
+  if last_job and (last_job.marks.ran or last_job.lease) and string.sub(last_job.options, -2) ~= '\30b' then
+    record = record_changed(record, { options = last_job.options .. '\30b' })
+    note_size(record)
+  end
+  return record
 end
 
 -- This step reads all waiting jobs, so it takes as many at once as their size allows.
@@ -214,9 +236,9 @@ function steps.records(cursor)
   local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '') or STEP_BYTES_MAX
   local count = math.min(math.max(math.floor(STEP_BYTES_MAX / record_max), RECORD_COUNT), 2 * SCAN_COUNT)
 
-  return convert_page(KEY.jobs, cursor, count, function(record)
-    if string.find(record, ' key:', 1, true) or string.find(record, 'outbox_after', 1, true) then
-      local new = without_outbox_after(with_request(record))
+  return convert_page(KEY.jobs, cursor, count, function(record, rid)
+    if string.find(record, ' key:', 1, true) or string.find(record, '"hourhand.', 1, true) then
+      local new = with_current_facts(with_request(record), rid)
       return new ~= record and new
     end
   end)

@@ -90,7 +90,7 @@ local function reclaim(lease, lane, past, recall, has_receipts, cost)
     end
     past_note(past, 'reclaimed', runner_of(lease.session), 'lost', cause)
     marks_apply(past.marks, has_receipts and 'ran,started,tried,lost,unconfirmed' or 'ran,started,tried,lost')
-    past.marks.attempt_ended_us = NOW_US
+    marks_apply(past.marks, 'failed_step=0,attempt_started_us=0,attempt_ended_us=' .. NOW_US)
   end
   if uses_attempt then
     past.marks.retrying_since_us = past.marks.retrying_since_us or NOW_US

@@ -165,7 +165,7 @@ async fn a_job_on_its_way_to_another_shard_gets_its_marks() {
         netstrings(&["R1|9|5|1|r|h|retry|error|no"])
     );
     let new = format!(
-        "{header} 1 attempt_ended_us=14,ran,retrying_since_us=14,started,tried\n0:,{}",
+        "{header} 1 attempt_ended_us=14,attempt_started_us=9,ran,retrying_since_us=14,started,tried\n0:,{}",
         netstrings(&["R1|9|5|1|r|h|retry|error|||||no"])
     );
     assert_eq!(entry_with(old, true).await, entry_with(new, false).await);
@@ -192,11 +192,8 @@ async fn a_migration_that_begins_again_converts_nothing_twice() {
     tokio::select! {
         _ = interrupted.finish(|count| entries.send(count).expect("a receiver")) => panic!("the migration has one step"),
         () = async {
-            // All records are read before the first past.
-            let mut total = 0;
-            while total <= JOBS {
-                total += read.recv().await.expect("a sender");
-            }
+            // Pasts are the first entries that it reads here.
+            while read.recv().await.expect("a sender") == 0 {}
         } => {}
     }
 
@@ -209,7 +206,7 @@ async fn a_migration_that_begins_again_converts_nothing_twice() {
         assert_eq!(seen.error.expect("a failure").message, "no");
         assert_eq!(
             seen.marks.to_string(),
-            "attempt_ended_us=14,ran,retrying_since_us=14,started,tried"
+            "attempt_ended_us=14,attempt_started_us=9,ran,retrying_since_us=14,started,tried"
         );
     }
 }

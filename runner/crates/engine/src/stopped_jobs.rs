@@ -292,15 +292,8 @@ async fn let_step_catch(
     mut settlement: Settlement,
     details: impl FnOnce() -> AttemptDetails,
 ) -> AttemptSettlement {
-    let is_catchable = match settlement.outcome {
-        // A mismatch has this reason too.
-        Outcome::Dead {
-            reason: FailureReason::Permanent,
-            ..
-        } => !job.marks.has(Mark::Mismatches),
-        Outcome::Dead { reason, .. } => reason != FailureReason::Lost,
-        _ => false,
-    };
+    let is_catchable =
+        matches!(settlement.outcome, Outcome::Dead { .. }) && job.marks.has(Mark::FailedStep);
     let may_have_committed =
         job.marks.has(Mark::Unconfirmed) && receipt_database(handler).is_none();
     if !handler.has_steps || !is_catchable || may_have_committed {

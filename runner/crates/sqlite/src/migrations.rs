@@ -47,10 +47,20 @@ pub(crate) fn apply(connection: &Connection, from_version: usize) -> rusqlite::R
         connection.execute_batch(migration)?;
         if version == VERSION_WITH_MARKS {
             convert_pasts(connection)?;
+            free_started_last_jobs(connection)?;
             records::convert_all(connection)?;
         }
     }
     Ok(())
+}
+
+/// Gives the last job of a batch a gate of its own if it has started. One that waits again has such a gate already.
+fn free_started_last_jobs(connection: &Connection) -> rusqlite::Result<()> {
+    connection.execute_batch(
+        "UPDATE keyed SET gate = 'l' || (SELECT lane FROM jobs WHERE record = keyed.record) || '/~' || record \
+         WHERE gate LIKE 'b%' AND record IN (SELECT record FROM jobs) AND record NOT IN (SELECT record FROM lines) \
+           AND record IN (SELECT record FROM jobs_that_ran UNION SELECT record FROM leases)",
+    )
 }
 
 fn convert_pasts(connection: &Connection) -> rusqlite::Result<()> {

@@ -72,6 +72,8 @@ pub struct EarlierCompletion {
 struct Event {
     is_attempt: bool,
     attempt: u32,
+    /// When an attempt started, in microseconds since 1970; 0 for any other event.
+    started_us: u64,
     /// When it happened or ended, in microseconds since 1970.
     at_us: u64,
     word: String,
@@ -130,6 +132,9 @@ impl<'a> OldPast<'a> {
                 let before_gap_us = events.get(HISTORY_FIRST - 1).map_or(1, |event| event.at_us);
                 marks.set(Mark::RequeuedAt, before_gap_us);
             }
+        }
+        if events.len() >= EVENTS_KEPT && !marks.has(Mark::RequeuedAt) {
+            marks.set(Mark::MayBeRequeued, true);
         }
         let since_step = events.iter().rev().take_while(|event| !event.commits());
         if since_step.count() >= HISTORY_LAST {
@@ -190,6 +195,7 @@ fn mark_life(marks: &mut JobMarks, event: &Event) {
 
 fn mark_retries(marks: &mut JobMarks, event: &Event) {
     if event.is_attempt && event.word != "completed" || event.word == "reclaimed" {
+        marks.set(Mark::AttemptStartedAt, event.started_us);
         marks.set(Mark::AttemptEndedAt, event.at_us);
     }
 
@@ -226,7 +232,9 @@ fn mark_step(marks: &mut JobMarks, event: &Event) {
         marks.set(Mark::Tried, true);
     }
 
-    if event.word == "retry" {
+    if event.word == "reclaimed" || event.message.contains(MISMATCH) {
+        marks.set(Mark::FailedStep, false);
+    } else if event.word == "retry" {
         let step = Step::named_in(&event.message);
         marks.set(Mark::FailedStep, step.map_or(0, |step| step.identity()));
     }
@@ -292,6 +300,7 @@ impl From<StoredHistoryEvent> for Event {
             } => Self {
                 is_attempt: true,
                 attempt,
+                started_us,
                 at_us: started_us.saturating_add(duration_us),
                 word: outcome,
                 has_failed: reason.is_some(),
@@ -307,6 +316,7 @@ impl From<StoredHistoryEvent> for Event {
             } => Self {
                 is_attempt: false,
                 attempt,
+                started_us: 0,
                 at_us,
                 word: event,
                 has_failed: reason.is_some(),

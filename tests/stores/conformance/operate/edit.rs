@@ -574,9 +574,11 @@ pub async fn each_change_and_each_failure_leaves_its_mark<B: Fixture>(fixture: B
         let claimed = runner.claim_one("a").await;
         let failure = settlement(&claimed, retry(0));
         let run = failure.run.as_ref().expect("a run");
-        let ended_us = run.started_us + run.duration_us;
+        let started_us = run.started_us;
+        let ended_us = started_us + run.duration_us;
         runner.settle_all(&[failure]).await;
 
+        assert_eq!(mark(Mark::AttemptStartedAt).await, started_us);
         assert_eq!(mark(Mark::AttemptEndedAt).await, ended_us);
         starts_us.push(mark(Mark::RetryingSince).await);
     }
@@ -592,6 +594,7 @@ pub async fn each_change_and_each_failure_leaves_its_mark<B: Fixture>(fixture: B
     runner.claim_one("a").await;
     reclaim_all(store).await;
     assert!(mark(Mark::RetryingSince).await > starts_us[0]);
+    assert_eq!(mark(Mark::AttemptStartedAt).await, 0);
     assert_eq!(
         mark(Mark::AttemptEndedAt).await,
         mark(Mark::RetryingSince).await

@@ -28,6 +28,10 @@ spelled! {
         RescheduledDirectlyAt = "rescheduled_directly_us",
         /// When it was last edited.
         EditedAt = "edited_us",
+        /// Its history was full at the migration, so it may have been requeued without [`RequeuedAt`](Self::RequeuedAt).
+        MayBeRequeued = "may_be_requeued",
+        /// When the attempt of [`AttemptEndedAt`](Self::AttemptEndedAt) started, unless it was lost.
+        AttemptStartedAt = "attempt_started_us",
         /// When an attempt last ended without a completion, or was lost.
         AttemptEndedAt = "attempt_ended_us",
         /// When it began to retry: its first failure since its last snooze, step or requeue.
@@ -65,6 +69,7 @@ spelled! {
         /// Since then, this many attempts had code that didn't match the stored steps.
         Mismatches = "mismatches",
         /// If its last failure since its last step was inside a step: [`Step::identity`](crate::steps::Step::identity) of that step.
+        /// A lost attempt and a mismatch remove it.
         FailedStep = "failed_step",
         /// If a canary has counted the failure of its first attempt since its last step: when that attempt started.
         CanaryFailureAt = "canary_failure_us",

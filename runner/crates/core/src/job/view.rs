@@ -64,6 +64,14 @@ impl JobView {
             || is_later(Mark::CompletedAt)
     }
 
+    /// When its running attempt started, or else the last one that ended without a completion.
+    pub fn last_start_us(&self) -> Option<u64> {
+        if self.state == JobState::Running {
+            return self.started_us;
+        }
+        Some(self.marks.get(Mark::AttemptStartedAt)).filter(|at_us| *at_us > 0)
+    }
+
     /// The word for its state. `blocked` jobs are [`JobState::Ready`].
     pub fn state_word(&self) -> &'static str {
         if self.blocked.is_some() {

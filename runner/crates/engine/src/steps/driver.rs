@@ -235,6 +235,8 @@ impl WorkflowStepDriver {
         if has_failed {
             let failed_step = new_step.as_ref().map_or(0, |new| new.step.identity());
             self.job.set_mark(Mark::FailedStep, failed_step);
+        } else if is_mismatch {
+            self.job.set_mark(Mark::FailedStep, false);
         }
         if let Some(earlier) = self.job.wait_from_receipt.get() {
             run.restore_last(Step::clone(earlier));

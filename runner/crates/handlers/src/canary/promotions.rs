@@ -71,10 +71,6 @@ impl CanariesRecord {
             .chain(current.iter().map(|canary| &canary.versions))
             .collect();
 
-        // A record that Hourhand 0.2 has rewritten has lost its manifests.
-        all.retain(|promoted| {
-            !promoted.differs_only_in_manifest() || promoted.stable_manifest.is_some()
-        });
         all.retain(|promoted| self.find(kinds, promoted).is_none_or(is_promoted));
         all
     }

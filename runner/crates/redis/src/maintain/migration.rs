@@ -115,10 +115,11 @@ impl RedisMigration {
                 continue;
             }
             shard.migrate_pages("ids", "", &advance).await?;
-            shard.migrate_pages("records", "", &advance).await?;
             shard.migrate_pages("batches", "", &advance).await?;
             shard.migrate_finished_indexes().await?;
             shard.migrate_pasts(&advance).await?;
+            // The conversion of a record reads the marks in its past.
+            shard.migrate_pages("records", "", &advance).await?;
             shard.migrate_outbox().await?;
             shard.migrate_schedules().await?;
             shard.migrate_canaries().await?;

@@ -159,11 +159,7 @@ impl FindJobs for RedisStore {
             return Ok(None);
         };
 
-        // Earlier versions started a last job without setting the flag: see `gate_of` in lua/includes/key_lines.lua.
-        let past = self.read_entry("past", location.record).await?;
-        let has_run = parse_history(&past).is_some_and(|past| past.marks.has(Mark::Ran));
-        let has_final_counts = has_batch_ended_flag(&record) || has_run;
-        Ok((!has_final_counts).then(|| batch.to_owned()))
+        Ok((!has_batch_ended_flag(&record)).then(|| batch.to_owned()))
     }
 }
 

@@ -185,7 +185,7 @@ fn sleep(guest: &mut GuestInstanceData, (name, duration_ms): (String, u64)) -> R
 async fn caught_failure(guest: &mut GuestInstanceData, (): ()) -> Result<(String, bool)> {
     let step = step_cursor(guest)?.last_replayed();
 
-    // Version 0.4 stores no reason.
+    // A step may come from a receipt in a user's database, and those of 0.4 have no reason.
     let reason = step
         .and_then(|step| step.reason)
         .unwrap_or(FailureReason::Error);

@@ -39,3 +39,19 @@ WHERE instr(meta, '["hourhand.outbox_after",') > 0 AND json_valid(meta);
 
 -- For a remembered id: the text of IdHolderSummary in runner/crates/store/src/work/repeats.rs.
 ALTER TABLE ids ADD COLUMN summary TEXT;
+
+-- Under version 0.3, a handler may have passed this key on to a job whose id it had chosen.
+UPDATE jobs
+SET meta = json_remove(meta, (SELECT fullkey FROM json_each(meta) WHERE value ->> 0 = 'hourhand.made_id'))
+WHERE instr(meta, '["hourhand.made_id",') > 0 AND json_valid(meta)
+  AND EXISTS (SELECT 1 FROM json_each(meta) WHERE value ->> 0 = 'hourhand.made_id' AND instr(jobs.id, value ->> 1) IS NOT 1);
+
+-- Early versions started the last job of a batch without giving it a gate of its own, and this trigger did so afterwards.
+DROP TRIGGER job_waits;
+CREATE TRIGGER job_waits INSTEAD OF INSERT ON waiting_jobs BEGIN
+  INSERT OR REPLACE INTO lines SELECT gate,
+    NOT (gate LIKE 'o%' AND EXISTS (SELECT 1 FROM places WHERE record = new.record) AND EXISTS (SELECT 1 FROM jobs_that_ran WHERE record = new.record)),
+    new.due_ms, new.place, new.record, new.lane, new.part FROM keyed WHERE record = new.record;
+  DELETE FROM places WHERE record = new.record;
+  INSERT INTO changed_gates SELECT gate FROM keyed WHERE record = new.record;
+END;

@@ -88,8 +88,7 @@ impl FindJobs for SqliteStore {
                     return Ok(None);
                 };
 
-                let sql = "SELECT substr(gate, instr(gate, '/') + 1) FROM keyed WHERE record = ?1 AND gate LIKE 'b%' \
-                           AND NOT EXISTS (SELECT 1 FROM jobs_that_ran WHERE record = ?1)";
+                let sql = "SELECT substr(gate, instr(gate, '/') + 1) FROM keyed WHERE record = ?1 AND gate LIKE 'b%'";
                 tx.row(sql, [record], |row| row.get(0))
             })
             .await

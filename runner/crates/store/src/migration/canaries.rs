@@ -14,6 +14,8 @@ struct Record {
     kinds: BTreeMap<String, Canary>,
     #[serde(default)]
     earlier: BTreeMap<String, Vec<Value>>,
+    #[serde(default)]
+    promoted: BTreeMap<String, Vec<Value>>,
     /// The modules of earlier candidates, oldest first, under each kind.
     #[serde(default, skip_serializing)]
     tried: BTreeMap<String, Vec<String>>,
@@ -54,6 +56,7 @@ pub fn convert_canaries(text: &str) -> Option<String> {
         canary.add_kinds(vec![kind.clone()]);
         canary.count.add_parts_to_step(kind);
     }
+    record.drop_promotions_without_versions();
     record.merge_canaries_of_one_module();
     for (kind, modules) in std::mem::take(&mut record.tried) {
         record.add_earlier_candidates(kind, modules);
@@ -63,6 +66,24 @@ pub fn convert_canaries(text: &str) -> Option<String> {
 }
 
 impl Record {
+    /// When version 0.2 rewrote the record, it dropped the manifests. A promotion that changed only the manifest then names
+    /// the same version twice.
+    fn drop_promotions_without_versions(&mut self) {
+        for promotions in self.promoted.values_mut() {
+            promotions.retain(|promotion| {
+                promotion["stable"] != promotion["candidate"]
+                    || promotion["stable_manifest"].is_string()
+            });
+        }
+
+        self.kinds.retain(|_, canary| {
+            let is_promoted = canary.other.get("state") == Some(&json!("promoted"));
+            !is_promoted
+                || canary.stable != canary.candidate
+                || canary.other.contains_key("stable_manifest")
+        });
+    }
+
     /// Of the canaries with the same versions, keeps the one that gives the candidate the fewest jobs.
     /// It gets the kinds of the others.
     fn merge_canaries_of_one_module(&mut self) {

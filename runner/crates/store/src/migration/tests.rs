@@ -100,7 +100,7 @@ fn the_words_of_a_history_become_marks() {
         (
             0,
             &[lost, cancelling, failed],
-            "attempt_ended_us=21,lost,ran,retrying_since_us=10,started,tried",
+            "attempt_ended_us=21,attempt_started_us=20,lost,ran,retrying_since_us=10,started,tried",
         ),
         (
             0,
@@ -110,17 +110,17 @@ fn the_words_of_a_history_become_marks() {
         (
             0,
             &[on_candidate],
-            "attempt_ended_us=6,extra_attempt,ran,retrying_since_us=6,started,tried",
+            "attempt_ended_us=6,attempt_started_us=5,extra_attempt,ran,retrying_since_us=6,started,tried",
         ),
         (
             0,
             &[failed, step, mismatch],
-            "attempt_ended_us=7,mismatches,ran,retrying_since_us=7,started",
+            "attempt_ended_us=7,attempt_started_us=6,mismatches,ran,retrying_since_us=7,started",
         ),
         (
             0,
             &[on_candidate, unanswered, rejected],
-            "attempt_ended_us=7,extra_attempt,free_failures=2,may_have_run,ran,rejections,snoozed,started,tried",
+            "attempt_ended_us=7,attempt_started_us=6,extra_attempt,free_failures=2,may_have_run,ran,rejections,snoozed,started,tried",
         ),
     ] {
         let history = history(events);
@@ -134,7 +134,8 @@ fn the_words_of_a_history_become_marks() {
 
 #[test]
 fn a_failure_names_its_step() {
-    let history = history(&["R1|5|1|0|r|h|retry|error|step \"charge\": no"]);
+    let failure = "R1|5|1|0|r|h|retry|error|step \"charge\": no";
+    let history = history(&[failure]);
     let step = Step {
         name: "charge".to_owned(),
         ..Step::default()
@@ -142,6 +143,9 @@ fn a_failure_names_its_step() {
 
     let marks = waiting(0, &history).convert().marks;
     assert_eq!(marks.get(Mark::FailedStep), step.identity());
+
+    let then_lost = self::history(&[failure, "E2|10|reclaimed|r|lost|its runner went away"]);
+    assert!(!waiting(1, &then_lost).convert().marks.has(Mark::FailedStep));
 }
 
 #[test]
@@ -171,7 +175,7 @@ fn stored_marks_outrank_the_history() {
     assert_eq!(converted.session, "abc");
     assert_eq!(
         converted.marks.to_string(),
-        "attempt_ended_us=6,conflicts=2,ran,tried"
+        "attempt_ended_us=6,attempt_started_us=5,conflicts=2,ran,tried"
     );
 }
 
@@ -193,4 +197,27 @@ fn a_full_history_may_have_dropped_a_completion() {
 
     events.resize(EVENTS_KEPT, "R1|40|1|0|r|h|snoozed||");
     assert_eq!(completion(&events), expected(true));
+}
+
+#[test]
+fn a_full_history_may_have_dropped_a_requeue() {
+    let may_be_requeued = |count| {
+        let history = history(&vec!["R1|40|1|0|r|h|snoozed||"; count]);
+        waiting(0, &history).convert().marks.has(Mark::MayBeRequeued)
+    };
+
+    assert!(!may_be_requeued(EVENTS_KEPT - 1));
+    assert!(may_be_requeued(EVENTS_KEPT));
+}
+
+#[test]
+fn promotions_that_have_lost_their_manifests_are_dropped() {
+    let record = r#"{"kinds":{"a":{"stable":"1","candidate":"1","state":"promoted","count":{}}},"promoted":{"a":[
+        {"stable":"1","candidate":"1"},{"stable":"1","candidate":"1","stable_manifest":"m"},{"stable":"1","candidate":"2"}]}}"#;
+    let converted: serde_json::Value =
+        serde_json::from_str(&convert_canaries(record).expect("a record")).unwrap();
+
+    assert_eq!(converted["kinds"], serde_json::json!({}));
+    assert_eq!(converted["promoted"]["a"][0]["stable_manifest"], "m");
+    assert_eq!(converted["promoted"]["a"].as_array().unwrap().len(), 2);
 }

@@ -169,6 +169,8 @@ impl<'a> LeaseOfLostRunner<'a> {
             for mark in [Mark::Ran, Mark::Started, Mark::Tried, Mark::Lost] {
                 marks.set(mark, true);
             }
+            marks.set(Mark::FailedStep, false);
+            marks.set(Mark::AttemptStartedAt, false);
             marks.set(Mark::AttemptEndedAt, now_ms * 1_000);
             if self.has_receipts {
                 marks.set(Mark::Unconfirmed, true);

@@ -114,6 +114,7 @@ impl Settlement {
                 self.run.as_ref().map_or(0, AttemptDetails::ended_us),
             );
         } else if let Some(run) = &self.run {
+            changes.set(Mark::AttemptStartedAt, run.started_us);
             changes.set(Mark::AttemptEndedAt, run.ended_us());
         }
         changes

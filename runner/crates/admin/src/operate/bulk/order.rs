@@ -46,7 +46,7 @@ impl From<&JobView> for ListedJobWithSortKey {
         let dependencies = JobBlockingProperties::from_view(view);
         let is_cancelled_with_key =
             dependencies.ordering_key.is_some() && view.state == JobState::Cancelled;
-        let held_key_since_us = view.started_us.filter(|&started_us| {
+        let held_key_since_us = view.last_start_us().filter(|&started_us| {
             is_cancelled_with_key && view.marks.get(Mark::RequeuedAt) <= started_us
         });
 

@@ -121,7 +121,7 @@ fn is_unchanged_since(view: &JobView, states: &[JobState], until_ms: u64) -> boo
     // Becoming due and starting leave no mark.
     let entered_ms = match view.state {
         JobState::Running if !states.contains(&JobState::Ready) => {
-            view.started_us.unwrap_or_default() / 1_000
+            view.last_start_us().unwrap_or_default() / 1_000
         }
         JobState::Ready | JobState::Running if !states.contains(&JobState::Scheduled) => {
             view.due_ms
@@ -139,7 +139,7 @@ fn is_unchanged_since(view: &JobView, states: &[JobState], until_ms: u64) -> boo
 /// may have been running then. That is known only of its last attempt.
 fn was_retrying(view: &JobView, states: &[JobState], until_ms: u64) -> bool {
     let is_by_then = |at_us: u64| at_us > 0 && at_us / 1_000 <= until_ms;
-    let was_running = view.started_us.is_some_and(is_by_then)
+    let was_running = view.last_start_us().is_some_and(is_by_then)
         && !is_by_then(view.marks.get(Mark::AttemptEndedAt));
 
     is_by_then(view.marks.get(Mark::RetryingSince))
@@ -191,7 +191,6 @@ mod tests {
         let with_marks = |marks: &[(Mark, u64)]| {
             let mut view = dead_job();
             view.state = JobState::Scheduled;
-            view.started_us = None;
             view.marks = JobMarks::default();
             for (mark, at_ms) in marks {
                 view.marks.set(*mark, at_ms * 1_000);
@@ -226,6 +225,10 @@ mod tests {
             assert!(narrower.matched_at_cutoff(&retrying_since(cutoff_ms)));
             assert!(!narrower.matched_at_cutoff(&retrying_since(later_ms)));
         }
+
+        let mut was_running = retrying_since(cutoff_ms);
+        was_running.marks.set(Mark::AttemptStartedAt, cutoff_ms * 1_000);
+        assert!(!selection(&waiting, BulkCutoff::AtRequest(cutoff_ms)).matched_at_cutoff(&was_running));
     }
 
     #[test]

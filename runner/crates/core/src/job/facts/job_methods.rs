@@ -83,12 +83,9 @@ impl Job {
         self.facts().follows()
     }
 
-    /// Whether its parent generated its id. Under version 0.3, a handler may have passed the key on
-    /// to another job.
+    /// Whether its parent generated its id.
     pub fn has_made_id(&self) -> bool {
-        self.facts()
-            .generated_id_prefix()
-            .is_some_and(|prefix| self.id.as_str().starts_with(prefix))
+        self.facts().generated_id_prefix().is_some()
     }
 
     /// Whether it is a debounce that takes the place of the retries of an earlier job of its id. A workflow goes on, because it is

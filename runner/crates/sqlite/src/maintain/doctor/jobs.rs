@@ -464,10 +464,10 @@ fn quarantine_job(
 }
 
 /// Whether a newer job may have taken over this job's id (see `ids`). That is possible once the job has ended, even if
-/// it was requeued since. The migration may have missed the requeue in a full history.
+/// it was requeued since.
 fn may_have_lost_id(job: &JobRow) -> bool {
     let Some(past) = &job.past else { return false };
-    !past.is_unfinished() || past.marks.has(Mark::RequeuedAt) || past.is_history_full()
+    !past.is_unfinished() || past.marks.has(Mark::RequeuedAt) || past.marks.has(Mark::MayBeRequeued)
 }
 
 /// Whether the job can free its id before its end: it can expire, its `id_until` is `started`, or it is the follow-up job of a batch.

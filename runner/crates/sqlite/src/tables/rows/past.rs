@@ -113,11 +113,6 @@ impl JobHistoryRow {
         self.state == STATE_WAITING
     }
 
-    /// Whether the history is at its limit, and so may have dropped events from its middle.
-    pub(crate) fn is_history_full(&self) -> bool {
-        self.event_count as usize >= HISTORY_FIRST + HISTORY_LAST
-    }
-
     /// The encoded events of the history, the oldest first.
     pub(crate) fn raw_events(&self) -> impl Iterator<Item = &[u8]> {
         let mut unread = &self.history[..];
