@@ -329,7 +329,7 @@ local function gates()
   return made
 end
 
--- Called by `flush` before its writes. Returns what is to be called after them, if any gate may change. Jobs without a
+-- Called by `write_stages` before its writes. Returns what is to be called after them, if any gate may change. Jobs without a
 -- key cost no more than a look at the names of the indexes, and whether any job has a place.
 local function watch_gates()
   local concerned = next(pending.taking)

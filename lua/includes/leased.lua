@@ -12,19 +12,11 @@ local CLAIMED, sub, match = ' ' .. NOW_TEXT .. ' ', string.sub, string.match
 -- Many records are of the same length.
 local lengths = {}
 
--- A lane for which leases are made. `max` are the attempts of jobs without a setting.
-local function leasing_lane(queue, kind, max)
-  return {
-    queue = queue, kind = kind, max = max, words = ' ' .. queue .. ' ' .. kind .. ' ',
-    -- The start of a record without attempts of its own.
-    head = '\31' .. queue .. '\31' .. (kind == queue and '' or kind) .. '\31',
-  }
-end
-
 -- What the record of a job says for its lease: attempts, priority, and its id if that was chosen. Also the length of the
 -- record without its payload. nil if it is no record of this lane. `lane.cap` are the most attempts of any job.
-local function read_header(lane, part, record)
-  local head, max, priority = lane.head, '', PRIORITIES[part]
+-- `head` is the start of a record of this lane without attempts of its own.
+local function read_header(lane, head, part, record)
+  local max, priority = '', PRIORITIES[part]
   local generated, id, payload_at = nil, nil, nil
   if priority and sub(record, 1, #head) == head then
     generated, id, payload_at = match(record, ID, #head + 1)
@@ -47,25 +39,34 @@ local function read_header(lane, part, record)
   return max, priority == '' and 'n' or priority, generated == '' and id or '', payload_at - 1
 end
 
--- The header that was read last. Jobs of one enqueue have the same, unless their ids were chosen.
-local last_header, last_lane, last_part, last_max, last_priority = nil, nil, nil, nil, nil
+-- The texts for the lane of the last lease.
+local last_lane, lane_head, lane_words = nil, nil, nil
+-- The header that was read last in that lane. Jobs of one enqueue have the same, unless their ids were chosen.
+local last_header, last_part, last_max, last_priority = nil, nil, nil, nil
 
--- The lease of a job; nil if it has no record of this lane. Only offer.lua passes `restored`: the attempt, max, crashes,
--- order and priority of a lease that the store has lost.
+-- The lease of a job; nil if it has no record of this lane. `lane.max` are the attempts of jobs without a setting.
+-- Only offer.lua passes `restored`: the attempt, max, crashes, order and priority of a lease that the store has lost.
 local function lease_text(session, token, lane, part, rid, member, due, record, restored)
   if not record then
     return nil
+  elseif lane ~= last_lane then
+    local queue, kind = lane.queue, lane.kind
+    last_lane, last_part = lane, nil
+    lane_head = '\31' .. queue .. '\31' .. (kind == queue and '' or kind) .. '\31'
+    lane_words = ' ' .. queue .. ' ' .. kind .. ' '
   end
+
   local max, priority, id = last_max, last_priority, ''
-  if lane ~= last_lane or part ~= last_part or sub(record, 1, #last_header) ~= last_header then
+  if part ~= last_part or sub(record, 1, #last_header) ~= last_header then
     local header_bytes = nil
-    max, priority, id, header_bytes = read_header(lane, part, record)
+    max, priority, id, header_bytes = read_header(lane, lane_head, part, record)
     if not max then
       return nil
     elseif id == '' then
-      last_header, last_lane, last_part, last_max, last_priority = sub(record, 1, header_bytes), lane, part, max, priority
+      last_header, last_part, last_max, last_priority = sub(record, 1, header_bytes), part, max, priority
     end
   end
+
   local order, attempt, crashes = member, ' 1 ', ' 0 '
   if restored then
     attempt = ' ' .. restored.attempt .. ' '
@@ -89,5 +90,5 @@ local function lease_text(session, token, lane, part, rid, member, due, record, 
     marks = marks_text_in(redis.call('HGET', KEY.past, rid))
   end
   return session .. ' ' .. digits(token) .. attempt .. max .. crashes .. due .. ' ' .. order .. CLAIMED .. marks
-    .. ' ' .. member .. lane.words .. priority .. length .. id
+    .. ' ' .. member .. lane_words .. priority .. length .. id
 end

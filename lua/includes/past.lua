@@ -2,9 +2,6 @@
 --- @include clock
 --- @include marks
 
--- How many of its first and last events a history keeps.
-local EVENTS_FIRST, EVENTS_LAST = 10, 40
-
 local function past_parse(text)
   local PAST_HEADER = '^(%a) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%d+) (%d+) (%S+)\n(%d+):()'
 
@@ -23,6 +20,8 @@ end
 
 -- Adds an event. If there are more than the first 10 and the last 40, the eleventh is dropped.
 local function past_event(past, event)
+  local EVENTS_FIRST, EVENTS_LAST = 10, 40
+
   local tail = past.tail
   if past.events >= EVENTS_FIRST + EVENTS_LAST then
     local at = 1

@@ -1,6 +1,7 @@
 -- Staged writes. A script first reads and decides, and stages what it will write. `flush` checks the type of every key
 -- that it will touch, and then writes. So foreign data under one of our names, or an error before that, leaves
 -- everything as it was (rule 7).
+--- @include clock
 --- @include chunked
 --- @include sequence
 
@@ -51,13 +52,57 @@ local function expect(type_of_key, key)
   end
 end
 
+-- Fails if one of these keys has another type, or if this user may not write.
+local function check_before_writes(hashes, sorted_sets)
+  for i = 1, #hashes do
+    expect('hash', hashes[i])
+  end
+  for i = 1, #sorted_sets do
+    expect('zset', sorted_sets[i])
+  end
+
+  -- A user who lacks one of these would leave half of a step. All take three arguments.
+  for _, command in ipairs({ 'HSET', 'HDEL', 'HINCRBY', 'SADD', 'ZADD', 'ZREM', 'ZREMRANGEBYRANK' }) do
+    if not redis.acl_check_cmd(command, KEY.jobs, '0', '0') then
+      error({ err = 'NOPERM in scripts this user may not run ' .. command })
+    end
+  end
+end
+
+-- Writes what is staged. The caller has checked the hashes, and has read each index whose `first` entries it removes.
+-- `watch` may be nil. It is called before the writes, and may return a function to call after them.
+local function write_stages(watch)
+  for i = 1, #stages do
+    if stages[i].type == 'zset' and not stages[i].first then
+      expect('zset', stages[i].key)
+    end
+  end
+
+  local after = watch and watch()
+  for i = 1, #stages do
+    local s = stages[i]
+    if s.first then
+      redis.call('ZREMRANGEBYRANK', s.key, '0', digits(s.first - 1))
+    end
+    chunked(s.type == 'hash' and 'HDEL' or 'ZREM', s.key, s.del)
+    chunked(s.type == 'hash' and 'HSET' or 'ZADD', s.key, s.set)
+    for field, number in pairs(s.add) do
+      redis.call('HINCRBY', s.key, field, digits(number))
+    end
+  end
+
+  staged, stages = {}, {}
+  if after then
+    after()
+  end
+end
+
 -- HMGET of any number of fields, in their order.
 local function hmget(key, fields)
-  local values = {}
-  for from = 1, #fields, CHUNK do
-    local part = redis.call('HMGET', key, unpack(fields, from, math.min(from + CHUNK - 1, #fields)))
-    for i = 1, #part do
-      values[from + i - 1] = part[i]
+  local values = fields[1] and redis.call('HMGET', key, unpack(fields, 1, math.min(CHUNK, #fields))) or {}
+  for from = CHUNK + 1, #fields, CHUNK do
+    for i, value in pairs(redis.call('HMGET', key, unpack(fields, from, math.min(from + CHUNK - 1, #fields)))) do
+      values[from + i - 1] = value
     end
   end
   return values

@@ -1,7 +1,8 @@
 #!lua flags=allow-oom
 -- claim: leases the due jobs of some lanes to a session.
 --
--- KEYS  the globals, then for each lane its due indexes: high, normal, low, suspects
+-- KEYS  those of KEY below, then for each lane its due indexes: high, normal, low, suspects. If a lane has keys or limits over
+--       all runners, the seven keys of gates come last.
 -- ARGV  session, first token, due_max, ahead_max, look_ahead_ms, suspect (1 or 0), bytes_max, the highest beat
 --       that the session knows, 1 to tell all runners what is left (else 0), the lowest priority (1 to 3), then
 --       for each lane: queue, kind, the settings of its kind, and its quota. The settings are
@@ -23,21 +24,39 @@
 --
 -- Damaged entries leave the index. Those without a valid name or due time go to `malformed`; those without a record of
 -- this lane go to the orphans. An index with foreign data is skipped, so that it stops no other lane.
---- @include globals
---- @include arguments
+--
+-- Every job is claimed here, and each key and each function costs every call. So this script doesn't get all globals, and defines
+-- what few claims need only at its first use.
+local KEY = {
+  jobs = KEYS[1], running = KEYS[2], paused = KEYS[3], totals = KEYS[4], sessions = KEYS[5], holders = KEYS[6], meta = KEYS[7],
+  past = KEYS[8], sizes = KEYS[9], recalls = KEYS[10], orphans = KEYS[11], malformed = KEYS[12],
+  wake = string.sub(KEYS[1], 1, -#'jobs' - 1) .. 'wake',
+}
+local GLOBALS = 12
 --- @include clock
---- @include flush
+--- @include stage
 --- @include session
 --- @include claim/request
 --- @include claim/indexes
 --- @include claim/selection
 --- @include claim/leasing
 --- @include claim/heads
+
+local function define_rare_parts()
 --- @include claim/keyed_lanes
 --- @include claim/limits
+--- @include claim/postponing
+  return { new_keyed_lanes = new_keyed_lanes, new_claim_limits = new_claim_limits, watch_gates = watch_gates, postpone = postpone }
+end
+
+local defined = nil
+local function rare_parts()
+  defined = defined or define_rare_parts()
+  return defined
+end
 
 -- 1. Read the request, and check its session.
-local request = read_claim_request(arguments)
+local request = read_claim_request()
 local lanes = request.lanes
 local beat, last_heartbeat = session_read(request.session)
 if #lanes == 0 or beat < request.known_beat then
@@ -45,64 +64,71 @@ if #lanes == 0 or beat < request.known_beat then
 end
 
 local open_lanes = open_lanes_of(lanes)
-local groups = group_by_kind(open_lanes)
+local groups = request.needs_groups and group_by_kind(open_lanes)
 local indexes = new_due_indexes(open_lanes)
 
 -- 2. Apply keys, and limits over all runners. In a claim of plain jobs, both of these stay nil.
 local keyed_lanes = nil
 local limits = nil
-if request.has_keys then
-  keyed_lanes = new_keyed_lanes(indexes)
-  keyed_lanes.pair(open_lanes)
-end
 if request.has_keys or request.has_limits then
-  limits = new_claim_limits(keyed_lanes)
+  KEY.lines, KEY.open, KEY.gates, KEY.holds, KEY.places, KEY.rests, KEY.members = unpack(KEYS, GLOBALS + 4 * #lanes + 1)
+  if request.has_keys then
+    keyed_lanes = rare_parts().new_keyed_lanes(indexes)
+    keyed_lanes.pair(open_lanes)
+  end
+  limits = rare_parts().new_claim_limits(keyed_lanes)
   limits.restrict(request, groups)
 end
 
 -- 3. Select entries of the due indexes: one suspect, the due jobs by priority, and then the jobs to prefetch.
-local selection = new_selection(open_lanes, indexes, keyed_lanes)
+local select, slices = new_selection(open_lanes, indexes, keyed_lanes)
 local due_left = request.due_max
 if request.takes_suspect and due_left > 0 then
-  due_left = due_left - selection.take(SUSPECTS, '-inf', NOW_TEXT, 1)
+  due_left = due_left - select(SUSPECTS, '-inf', NOW_TEXT, 1)
 end
 for priority = 1, request.lowest_priority do
-  due_left = due_left - selection.take(priority, '-inf', NOW_TEXT, due_left)
+  due_left = due_left - select(priority, '-inf', NOW_TEXT, due_left)
 end
 
 local ahead_left = request.ahead_max
-local ahead_until = digits(NOW_MS + request.look_ahead_ms)
-for priority = 1, request.lowest_priority do
-  ahead_left = ahead_left - selection.take(priority, '(' .. NOW_TEXT, ahead_until, ahead_left)
+if ahead_left > 0 then
+  local ahead_until = digits(NOW_MS + request.look_ahead_ms)
+  for priority = 1, request.lowest_priority do
+    ahead_left = ahead_left - select(priority, '(' .. NOW_TEXT, ahead_until, ahead_left)
+  end
 end
 
--- 4. Stage the pop: each job leaves its index, gets a lease, and is counted.
 local reply = { NOW_US, '', '0', '0' }
-local claimed = lease_selected(request, selection, indexes, limits, reply)
+local claimed = 0
+if slices[1] then
+  -- 4. Stage the pop: each job leaves its index, and gets a lease.
+  claimed = lease_slices(request, slices, indexes, keyed_lanes, limits, rare_parts, reply)
+
+  -- 5. Write all of it, or nothing. A runner that could not write the completion of a job gets none.
+  check_before_writes({ KEY.running, KEY.holders, KEY.totals, KEY.past, KEY.sizes, KEY.recalls }, {})
+  write_stages(limits and rare_parts().watch_gates)
+  indexes.trim_damaged()
+end
+
 if claimed > 0 then
-  hincr(KEY.holders, request.session, claimed)
-  if last_heartbeat then
-    beat = beat + 1
-    session_write(request.session, beat, last_heartbeat)
-  end
-  for _, lane in ipairs(lanes) do
-    if lane.claimed > 0 then
-      hincr(KEY.totals, lane.queue .. ':running', lane.claimed)
+  redis.call('HINCRBY', KEY.holders, request.session, digits(claimed))
+  for i = 1, #lanes do
+    if lanes[i].claimed > 0 then
+      redis.call('HINCRBY', KEY.totals, lanes[i].queue .. ':running', digits(lanes[i].claimed))
     end
   end
+  if last_heartbeat then
+    beat = beat + 1
+    redis.call('HSET', KEY.sessions, request.session, session_text(beat, last_heartbeat))
+  end
 end
 
--- 5. Write all that is staged, or nothing.
-flush()
-indexes.trim_damaged()
-
 -- 6. Report when the next job of each lane may start.
-local heads = read_heads(lanes, indexes, keyed_lanes, limits)
+reply[2] = read_heads(lanes, indexes, keyed_lanes, limits)
 if claimed > 0 and request.publishes_heads then
   publish_drained(lanes)
 end
 
-reply[2] = table.concat(heads, ' ')
 reply[3] = digits(indexes.damaged)
 reply[4] = digits(beat)
 return reply

@@ -59,7 +59,7 @@ local function choose(from, to, most)
   return true
 end
 
-local lane = leasing_lane(queue, kind, max)
+local lane = { queue = queue, kind = kind, max = max }
 if not choose('-inf', NOW_TEXT, tonumber(due_max)) then
   return nil
 end

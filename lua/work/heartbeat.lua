@@ -33,7 +33,7 @@ if before then
   beat = before < told and before or before + 1
 end
 local number = sequence_read() + 1
-session_write(session, beat, digits(NOW_MS) .. '\31' .. info)
+hset(KEY.sessions, session, session_text(beat, digits(NOW_MS) .. '\31' .. info))
 if meta[2] ~= LAYOUT then
   hset(KEY.meta, 'layout', LAYOUT)
 end

@@ -100,7 +100,7 @@ local function lease(offer, rid, order, member, record)
     pending.taking[rid] = gates().of(rid, record)
   end
 
-  local lane = leasing_lane(offer.lane.queue, offer.lane.kind, offer.max)
+  local lane = { queue = offer.lane.queue, kind = offer.lane.kind, max = offer.max }
   local part = part_of(offer.priority, offer.crashes)
   local restored = { attempt = offer.attempt, max = offer.max, crashes = offer.crashes, order = order, priority = offer.priority }
   local text = assert(lease_text(offer.session, tonumber(offer.token), lane, part, rid, member, offer.due, record, restored))

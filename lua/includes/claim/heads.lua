@@ -27,7 +27,7 @@ local function read_head(lane, indexes, keyed_lanes)
   return first, suspect, has_other_priorities
 end
 
--- Returns the heads of each lane as text, for the reply, and sets its `first_due` and `first_suspect`.
+-- Returns the heads of all lanes as text, for the reply, and sets each lane's `first_due` and `first_suspect`.
 -- `keyed_lanes` and `limits` are only used for lanes that have such.
 local function read_heads(lanes, indexes, keyed_lanes, limits)
   local heads = {}
@@ -46,7 +46,7 @@ local function read_heads(lanes, indexes, keyed_lanes, limits)
       heads[i] = (has_other_priorities and '+' or '') .. (first and digits(first) or '-') .. (suspect and '/' .. digits(suspect) or '')
     end
   end
-  return heads
+  return table.concat(heads, ' ')
 end
 
 -- Publishes the heads of the lanes whose last due jobs this claim has taken, which saves other runners a claim. Lanes with
@@ -55,7 +55,7 @@ local function publish_drained(lanes)
   local has_keyed_lane = {}
   for _, lane in ipairs(lanes) do
     if lane.is_keyed then
-      has_keyed_lane[lane.queue .. ':' .. lane.serves] = true
+      has_keyed_lane[string.sub(lane.name, 1, -3)] = true
     end
   end
 

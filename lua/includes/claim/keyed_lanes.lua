@@ -3,7 +3,6 @@
 --- @include clock
 --- @include gates
 
--- A function, so that a claim without such lanes defines none of this.
 local function new_keyed_lanes(indexes)
   -- For each member that was read: its `gate`, and the time `at` which it may start.
   local opened = {}

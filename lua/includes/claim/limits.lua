@@ -4,7 +4,7 @@
 --- @include holders
 --- @include gates
 
--- A function, so that a claim without keys and limits defines none of this. `keyed_lanes` is only used for lanes with keys.
+-- `keyed_lanes` is only used for lanes with keys.
 local function new_claim_limits(keyed_lanes)
   local limits = {}
 
@@ -74,7 +74,7 @@ local function new_claim_limits(keyed_lanes)
     return can_expire and has_expired(stored(rid, record))
   end
 
-  -- Notes the places of a claimed job for `flush`, and its start for the rates. One that has expired only holds its key until
+  -- Notes the places of a claimed job for the gates, and its start for the rates. One that has expired only holds its key until
   -- it is settled.
   function limits.pass_gates(lane, rid, member, record)
     local group = lane.group

@@ -1,39 +1,30 @@
 -- Reads the arguments of work/claim.lua, which lists them.
---- @include gates
---- @include leased
 
--- Returns a lane with a copy of each field of `leasing_lane`, and these further fields:
+-- Returns a lane with these fields:
 --
 --   [1] to [4]    its due indexes, called parts: high, normal, low, suspects
---   name          `queue:kind`
 --   is_keyed      whether it is a lane for jobs with a key
---   serves        its kind without the suffix of such a lane
---   settings      the argument from which the next three are read; each of them may be nil
+--   settings      the argument from which the next four are read; all but the first may be nil
+--   max           the attempts of jobs without a setting
 --   room          the most jobs of its kind in this claim
 --   cap           the most attempts of any job
 --   limits        the text of the limits over all runners
 --   quota         how many jobs it gives before any lane gives more than its quota
 --   claimed       how many of its jobs this claim has leased
-local function read_claim_lane(arguments, number)
-  local queue, kind, settings, quota = arguments.texts(4)
-  local leasing = leasing_lane(queue, kind, settings)
-  local is_keyed = string.sub(kind, -2) == KEYED
-  local keys_before = GLOBALS + 4 * (number - 1)
-
+--   group         see selection.lua; false if its queue is paused
+local function read_claim_lane(keys_before, queue, kind, settings, quota)
   -- One constructor, because a table that grows field by field is copied several times.
   local lane = {
     KEYS[keys_before + 1], KEYS[keys_before + 2], KEYS[keys_before + 3], KEYS[keys_before + 4],
     queue = queue,
     kind = kind,
-    max = leasing.max,
-    words = leasing.words,
-    head = leasing.head,
     name = queue .. ':' .. kind,
-    is_keyed = is_keyed,
-    serves = is_keyed and string.sub(kind, 1, -3) or kind,
+    is_keyed = string.sub(kind, -2) == '.-',
     settings = settings,
+    max = settings,
     quota = tonumber(quota),
     claimed = 0,
+    group = false,
   }
 
   if string.find(settings, ' ', 1, true) then
@@ -46,43 +37,50 @@ local function read_claim_lane(arguments, number)
   return lane
 end
 
-local function read_claim_request(arguments)
-  local request = {
-    session = arguments.text(),
-    first_token = arguments.number(),
-    due_max = arguments.number(),
-    ahead_max = arguments.number(),
-    look_ahead_ms = arguments.number(),
-    takes_suspect = arguments.text() == '1',
-    bytes_max = arguments.number(),
-    known_beat = arguments.number(),
-    publishes_heads = arguments.text() == '1',
-    lowest_priority = arguments.number(),
-    lanes = {},
-    has_keys = false,
-    has_limits = false,
-  }
+local function read_claim_request()
+  local BEFORE_LANES, PER_LANE = 10, 4
 
-  local lanes = request.lanes
-  while arguments.remain() do
-    local lane = read_claim_lane(arguments, #lanes + 1)
+  local lanes = {}
+  local has_keys, has_limits, has_room = false, false, false
+  for at = BEFORE_LANES + 1, #ARGV, PER_LANE do
+    local lane = read_claim_lane(GLOBALS + 4 * #lanes, unpack(ARGV, at, at + PER_LANE - 1))
     lanes[#lanes + 1] = lane
-    request.has_keys = request.has_keys or lane.is_keyed
-    request.has_limits = request.has_limits or lane.limits ~= nil
+    has_keys = has_keys or lane.is_keyed
+    has_limits = has_limits or lane.limits
+    has_room = has_room or lane.room
   end
-  return request
+
+  return {
+    session = ARGV[1],
+    first_token = tonumber(ARGV[2]),
+    due_max = tonumber(ARGV[3]),
+    ahead_max = tonumber(ARGV[4]),
+    look_ahead_ms = tonumber(ARGV[5]),
+    takes_suspect = ARGV[6] == '1',
+    bytes_max = tonumber(ARGV[7]),
+    known_beat = tonumber(ARGV[8]),
+    publishes_heads = ARGV[9] == '1',
+    lowest_priority = tonumber(ARGV[10]),
+    lanes = lanes,
+    has_keys = has_keys,
+    has_limits = has_limits,
+    needs_groups = has_keys or has_limits or has_room,
+  }
 end
 
--- The lanes whose queues are not paused.
+-- The lanes whose queues are not paused. They share a group without limits.
 local function open_lanes_of(lanes)
   local queues = {}
   for i = 1, #lanes do
     queues[i] = lanes[i].queue
   end
+  local paused = redis.call('SMISMEMBER', KEY.paused, unpack(queues))
 
   local open_lanes = {}
-  for i, paused in ipairs(redis.call('SMISMEMBER', KEY.paused, unpack(queues))) do
-    if paused == 0 then
+  local unlimited = { may_prefetch = true }
+  for i = 1, #lanes do
+    if paused[i] == 0 then
+      lanes[i].group = unlimited
       open_lanes[#open_lanes + 1] = lanes[i]
     end
   end

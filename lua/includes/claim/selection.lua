@@ -3,11 +3,12 @@
 local min = math.min
 
 -- Groups lanes by their kind and its settings, and sets `lane.group`. A group has its `first_lane`, and `room`: the number of
--- jobs that it may still get, or nil without a limit.
+-- jobs that it may still get, or nil without a limit. `lane.serves` becomes the kind without the suffix of a lane for keys.
 local function group_by_kind(lanes)
   local groups = {}
   local by_kind = {}
   for _, lane in ipairs(lanes) do
+    lane.serves = lane.is_keyed and string.sub(lane.kind, 1, -3) or lane.kind
     local name = lane.serves .. ' ' .. lane.settings
     if not by_kind[name] then
       by_kind[name] = { first_lane = lane, room = lane.room, may_prefetch = true }
@@ -18,16 +19,18 @@ local function group_by_kind(lanes)
   return groups
 end
 
--- Takes up to `want` from `lanes`, and returns how many it took. `take_of_lane(lane, ask)` does the same for one lane.
+-- Takes up to `want` from `lanes`, and returns how many it took. `take_of_lane(lane, ask)` does the same for one lane, or
+-- returns nil if that lane takes no part.
 local function take_by_quotas(lanes, want, take_of_lane)
   local left = want
   local equal_part = nil
   while left > 0 and #lanes > 0 do
     local with_more = {}
-    for _, lane in ipairs(lanes) do
+    for i = 1, #lanes do
+      local lane = lanes[i]
       local ask = min(equal_part or lane.quota, left)
-      local got = ask > 0 and take_of_lane(lane, ask) or 0
-      left = left - got
+      local got = take_of_lane(lane, ask)
+      left = left - (got or 0)
       with_more[#with_more + 1] = got == ask and lane or nil
     end
 
@@ -37,13 +40,21 @@ local function take_by_quotas(lanes, want, take_of_lane)
   return want - left
 end
 
--- Returns an empty selection, which its function `take` fills. `keyed_lanes` is nil in a claim without lanes for keys.
+-- Appends `more` to `list`, which may be nil.
+local function joined(list, more)
+  for i = 1, list and #more or 0 do
+    list[#list + 1] = more[i]
+  end
+  return list or more
+end
+
+-- Returns a function that selects entries, and the list of slices that it fills. `keyed_lanes` is nil in a claim without lanes
+-- for keys.
 --
--- Each of its `entries` has a `lane`, a `part`, a `member` and a `due` time. `first_of` has for each index how many of its first
--- entries are selected, or false once there is a gap.
+-- A slice has a `lane`, a `part`, and `found`: pairs of a member and its due time, of which those from `from` to `to` belong to
+-- the slice. It `is_head` if no entry before it stays in its index.
 local function new_selection(lanes, indexes, keyed_lanes)
-  local entries = {}
-  local first_of = {}
+  local slices = {}
 
   -- Returns up to `ask` further entries of a lane. `counts` has how many each lane has given in this range, and is updated.
   local function read_next(lane, part, from, to, ask, counts)
@@ -57,58 +68,44 @@ local function new_selection(lanes, indexes, keyed_lanes)
     return found
   end
 
-  local function append_entries(list, lane, part, found)
-    for i = 1, #found, 2 do
-      local member = found[i]
-      local own_lane = lane.with_keys and keyed_lanes.opened[member] and lane.with_keys or lane
-      list[#list + 1] = { lane = own_lane, part = part, member = member, due = found[i + 1] }
-    end
-  end
-
   -- Adds up to `want` entries between two due times from one part of all lanes. Returns their number.
-  local function take(part, from, to, want)
+  local function select(part, from, to, want)
     -- Lanes for keys are read from the gates, whatever their indexes have.
     if want <= 0 or (indexes.is_empty[part] and not keyed_lanes) then
       return 0
     end
 
-    local sources, taken_by_lane, counts = {}, {}, {}
-    for _, lane in ipairs(lanes) do
-      if not lane.is_merged and (from == '-inf' or lane.group.may_prefetch) then
-        sources[#sources + 1] = lane
-        taken_by_lane[lane] = {}
-      end
-    end
-
-    local got = take_by_quotas(sources, want, function(lane, ask)
+    local is_due = from == '-inf'
+    local taken, counts = {}, {}
+    local total = take_by_quotas(lanes, want, function(lane, ask)
       local group = lane.group
+      if lane.is_merged or not (is_due or group.may_prefetch) then
+        return nil
+      end
+
       local allowed = min(ask, group.room or ask)
       local found = allowed > 0 and read_next(lane, part, from, to, allowed, counts) or {}
-
-      append_entries(taken_by_lane[lane], lane, part, found)
+      taken[lane] = joined(taken[lane], found)
       group.room = group.room and group.room - #found / 2
       return #found / 2
     end)
 
-    -- Each lane's first entry comes before the others, because a claim may end at its limit of bytes.
-    for _, lane in ipairs(sources) do
-      entries[#entries + 1] = taken_by_lane[lane][1]
-    end
-    for _, lane in ipairs(sources) do
-      local taken = taken_by_lane[lane]
-      for i = 2, #taken do
-        entries[#entries + 1] = taken[i]
+    local function add_slices(first, last)
+      for i = 1, #lanes do
+        local lane = lanes[i]
+        local found = taken[lane]
+        if found and #found >= 2 * first then
+          local is_head = is_due and not lane.is_keyed and not lane.with_keys
+          slices[#slices + 1] = { lane = lane, part = part, found = found, from = first, to = last or #found / 2, is_head = is_head }
+        end
       end
     end
 
-    for lane, count in pairs(counts) do
-      local key = lane[part]
-      if count > 0 then
-        first_of[key] = from == '-inf' and first_of[key] == nil and not lane.is_keyed and count
-      end
-    end
-    return got
+    -- Each lane's first entry comes before the others, because a claim may end at its limit of bytes.
+    add_slices(1, 1)
+    add_slices(2, nil)
+    return total
   end
 
-  return { take = take, entries = entries, first_of = first_of }
+  return select, slices
 end

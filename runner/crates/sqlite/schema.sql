@@ -474,9 +474,6 @@ END;
 CREATE VIEW waiting_jobs AS SELECT record, lane, part, due_ms, place FROM waiting;
 
 CREATE TRIGGER job_waits INSTEAD OF INSERT ON waiting_jobs BEGIN
-  -- One that comes after a batch has left that then, and waits for nothing more.
-  UPDATE keyed SET gate = 'l' || new.lane || '/~' || record
-    WHERE record = new.record AND gate LIKE 'b%' AND EXISTS (SELECT 1 FROM jobs_that_ran WHERE record = new.record);
   INSERT OR REPLACE INTO lines SELECT gate,
     NOT (gate LIKE 'o%' AND EXISTS (SELECT 1 FROM places WHERE record = new.record) AND EXISTS (SELECT 1 FROM jobs_that_ran WHERE record = new.record)),
     new.due_ms, new.place, new.record, new.lane, new.part FROM keyed WHERE record = new.record;

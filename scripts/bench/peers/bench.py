@@ -38,9 +38,9 @@ QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "distant": 20, "waiting": 2
          "connections": 10, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000,
          "step_runs": 40, "events": 20, "parked": 500, "javascript": 1_000, "javascript_whole": 500, "python_whole": 200}
 RATES = ["https", "released", "http"]
-# The parts with whole jobs, and the peer of each.
-WHOLE = {"rust_whole": "bullmq", "javascript_whole": "bullmq", "javascript_receiver": "bullmq",
-         "python_whole": "celery", "python_receiver": "celery", "rust_receiver": "apalis-redis"}
+# The parts with whole jobs, and the peers of each.
+WHOLE = {"rust_whole": ["bullmq", "apalis-redis"], "rust_receiver": ["apalis-redis"], "javascript_whole": ["bullmq"],
+         "javascript_receiver": ["bullmq"], "python_whole": ["celery"], "python_receiver": ["celery"]}
 # All parts beside one peer have the same size, so that they can share its run.
 WHOLE_SIZES = {"bullmq": "javascript_whole", "apalis-redis": "javascript_whole", "celery": "python_whole"}
 # The parts that POST with a handler of the directory handlers, and the peer of each.
@@ -104,8 +104,10 @@ def takes_part(peer: queues.Peer, part: str) -> bool:
         return bool(peer.updating) and (part in ("receipt", "module") or not isinstance(peer, queues.Dbos))
     if part == "steps":
         return isinstance(peer, queues.Dbos)
-    if name := (WHOLE | LANGUAGES).get(part):
-        return peer.name == name
+    if part in WHOLE:
+        return peer.name in WHOLE[part]
+    if part in LANGUAGES:
+        return peer.name == LANGUAGES[part]
     return bool(peer.workers) if part in NO_OP else part in RATES and peer.part == "node"
 
 
@@ -228,7 +230,7 @@ class Bench:
             with Postgres() as postgres:
                 for turn in range(1, self.sizes["rounds"] + 1):
                     known: dict[str, dict] = {}
-                    for part, peer in WHOLE.items():
+                    for part, (peer, *_) in WHOLE.items():
                         job = whole.charge(part, https.authority, postgres, self.sizes["connections"])
                         rate = partial(whole.rate, job=job, count=self.sizes[WHOLE_SIZES[peer]])
                         known |= self.rates(turn, part, ours[part], peers, rate, known)

@@ -32,8 +32,8 @@ outbox = { kinds = ["noop"] }
 """
 
 
-def job(queue: str, number: int, delay: str = "1h") -> str:
-    return f'{{"kind":"noop","queue":"{queue}","id":"{queue}-{number}","delay":"{delay}","payload":{PAYLOAD}}}'
+def job(queue: str, number: int, delay: str = "1h", payload: str = PAYLOAD) -> str:
+    return f'{{"kind":"noop","queue":"{queue}","id":"{queue}-{number}","delay":"{delay}","payload":{payload}}}'
 
 
 def insert(rows: list[tuple[str, str]]) -> str:
@@ -43,7 +43,7 @@ def insert(rows: list[tuple[str, str]]) -> str:
 class Site:
     """One runner on a new store, which drains a new database."""
 
-    def __init__(self, stack: ExitStack, binary: Path, database: str, store: str):
+    def __init__(self, stack: ExitStack, binary: Path, database: str, store: str, http: str = "off"):
         self.binary = str(binary.resolve())
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="hourhand-peers-", dir="/var/tmp")))
         self.db = stack.enter_context(DATABASES[database]())
@@ -54,7 +54,7 @@ class Site:
         shutil.copy(ROOT / "target/guests/noop.wasm", self.folder / "handlers")
         (self.folder / "hourhand.toml").write_text(SETTINGS % self.db.url)
         self.db.ask(self.ask("database", "schema", "shop").strip().removesuffix(";"))
-        command = [self.binary, "run", "--http", "off"]
+        command = [self.binary, "run", "--http", http]
         self.runner = stack.enter_context(Process(command, self.folder / "runner.log", self.folder, self.env))
         self.runner.wait_for("the runner serves")
         self.drain([("enqueue", job("warm", 0, "0s"))])

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::fixture::{id, name, view};
 
 /// The metadata of the job `waits`.
-pub const META: &str = r#"[["hourhand.outbox_after","7/1700000000000000"],["shop","1"]]"#;
+pub const META: &str = r#"[["hourhand.outbox_after","7/1700000000000000"],["hourhand.made_id","parent-"],["shop","1"]]"#;
 /// The schedule `nightly`, whose job of this slot holds it.
 pub const SCHEDULE: &str = r#"{"queue":"reports","started_ms":1700000000000}"#;
 pub const CANARIES: &str = r#"{"kinds":{"mail":{"stable":"0","candidate":"1","count":{"number":2}}},"tried":{"mail":["9","1"]}}"#;

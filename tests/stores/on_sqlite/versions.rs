@@ -8,9 +8,9 @@ use hourhand_core::job::JobState;
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
-    ApiTokenStore, CountJobs, EnqueueDisposition, EnqueueJobs, HandlerStateStore, JobLogStore,
-    KindMinuteCounts, LogWrite, MinuteCountStore, RepairStore, SessionId, SettleJobs, SettleReply,
-    Settlement, StoredApiToken,
+    ApiTokenStore, CountJobs, EnqueueDisposition, EnqueueJobs, FindJobs, HandlerStateStore,
+    JobLogStore, KindMinuteCounts, LogWrite, MinuteCountStore, RepairStore, SessionId, SettleJobs,
+    SettleReply, Settlement, StoredApiToken,
 };
 use rusqlite::Connection;
 
@@ -173,6 +173,25 @@ async fn the_records_of_early_versions_are_converted() {
     }
 
     old_records::assert_converted(&store(&file)).await;
+}
+
+#[tokio::test]
+async fn only_a_last_job_that_has_started_is_freed_from_its_batch() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("jobs.db");
+    let client = older_file(&file, 5);
+    client
+        .execute_batch(SCHEMAS_6_TO_9)
+        .expect("a file of version 9");
+    client
+        .execute_batch("INSERT INTO keyed VALUES (1, 'b1/night'), (2, 'b1/night')")
+        .expect("two last jobs");
+
+    let store = store(&file);
+    for (job, expected) in [("waits", Some("night".to_owned())), ("retried", None)] {
+        let awaited = store.awaited_batch(&job_ref("a", job)).await;
+        assert_eq!(awaited, Ok(expected), "{job}");
+    }
 }
 
 async fn open_and_go_on(version: usize) {

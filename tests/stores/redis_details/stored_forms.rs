@@ -1,6 +1,6 @@
 //! The migration of forms that earlier releases stored, and that no recorded store has.
 
-use hourhand_core::job::{JobState, Mark, NewJob, facts};
+use hourhand_core::job::{ConcurrencyKey, JobState, Mark, NewJob, facts};
 use hourhand_core::steps::stored::bucket;
 use hourhand_redis::{MigrationStart, RedisMigration};
 use hourhand_store::{
@@ -337,4 +337,31 @@ async fn the_records_of_early_versions_are_converted() {
         migrate(&fixture).await;
         old_records::assert_converted(store).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_last_job_that_has_started_is_freed_from_its_batch() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let last_job = |id| job_with_id("a", id).with_key(ConcurrencyKey::AfterBatch(id));
+    enqueue_one(store, &last_job("started")).await;
+    let mut runner = ManualRunner::new(store, "s");
+    let claimed = runner.claim_one("a").await;
+    runner.settle(&claimed, retry(60_000)).await;
+    enqueue_one(store, &last_job("waiting")).await;
+
+    let mut client = fixture.client();
+    let record: String = client.hget(key("jobs"), FIRST_RECORD).expect("a record");
+    let old = record.replace("\u{1e}b\u{1f}", "\u{1f}");
+    assert_ne!(old, record);
+    let () = client.hset(key("jobs"), FIRST_RECORD, old).expect("set");
+
+    migrate(&fixture).await;
+
+    assert_eq!(client.hget(key("jobs"), FIRST_RECORD), Ok(record));
+    let waiting = job_ref("a", "waiting");
+    assert_eq!(
+        store.awaited_batch(&waiting).await,
+        Ok(Some("waiting".to_owned()))
+    );
 }

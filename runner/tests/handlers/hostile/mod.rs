@@ -107,6 +107,15 @@ async fn must_fail(what: &str, hostile: &Guest) {
     module_must_fail(&format!("{what}, wrapped"), &as_component(&module)).await;
 }
 
+/// For a guest that misbehaves only after its result was taken. Run directly, it is not called again, so it completes.
+async fn must_fail_after_result(what: &str, hostile: &Guest) {
+    module_must_fail(&format!("{what}, wrapped"), &as_component(&hostile.build())).await;
+
+    let report = run(hostile, &limits(60_000)).await;
+    let is_completed = matches!(report.outcome, SandboxOutcome::Completed(_));
+    assert!(is_completed, "{what}: {:?}", report.outcome);
+}
+
 /// Runs a module, which must fail by itself with a reason, and then a good one.
 async fn module_must_fail(what: &str, hostile: &[u8]) {
     static GOOD: LazyLock<HandlerModule> = LazyLock::new(|| load(&echo()));
@@ -367,7 +376,7 @@ fn every_export_withstands_malformed_return_values() {
             )
             .await;
         }
-        must_fail(
+        must_fail_after_result(
             &format!("{name}: a trap after the result"),
             &guest(ok(0, 0)).post_return([I::Unreachable]),
         )
@@ -423,7 +432,7 @@ fn nothing_can_be_called_while_the_host_is_at_work_on_the_module() {
                 &call.guest(Vec::new()).realloc(realloc),
             )
             .await;
-            must_fail(
+            must_fail_after_result(
                 &format!("{} after the result", call.name),
                 &call.guest(Vec::new()).post_return(code),
             )

@@ -16,6 +16,9 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+/// Payment providers accept keys of this length, with room for a suffix.
+const IDEMPOTENCY_KEY_DIGITS: usize = 32;
+
 /// The outcome of a step has its own format, because it doesn't complete the job.
 fn format_version(steps: &[Step]) -> u32 {
     if steps.is_empty() { 1 } else { 2 }
@@ -29,9 +32,21 @@ pub(crate) fn job_receipt_key(namespace: &Name, job: &Job) -> ReceiptKey {
 
 /// The key by which a server recognises the attempts of one job, in hex digits. `life_us` is the time of the job's last
 /// completion, or 0, so that an operator's retry of a completed job isn't dropped as a duplicate.
-pub(crate) fn idempotency_key(namespace: &Name, job: &Job, life_us: u64) -> String {
+pub(crate) fn webhook_key(namespace: &Name, job: &Job, life_us: u64) -> String {
     let key = job_receipt_key(namespace, job);
     sha256_of(&[&key[..], &life_us.to_le_bytes()].concat())
+}
+
+/// Like [`webhook_key`], for a handler. Every job gets one, and SHA-256 would cost a short job a twentieth of its time.
+pub(crate) fn idempotency_key(namespace: &Name, job: &Job) -> String {
+    let mut hasher = blake3::Hasher::new();
+    write_identity(namespace, job, |bytes| {
+        hasher.update(bytes);
+    });
+    hasher.update(&job.facts().completed_us().unwrap_or(0).to_le_bytes());
+    hasher.update(&job.payload);
+
+    hasher.finalize().to_hex()[..IDEMPOTENCY_KEY_DIGITS].to_owned()
 }
 
 /// The key of a run. It omits the payload, because an edit keeps the run, and a `replace` gives a
@@ -64,6 +79,13 @@ pub(crate) fn batch_job_alias(namespace: &Name, job: &Job) -> Option<ReceiptKey>
 }
 
 fn hash_job(namespace: &Name, job: &Job, payload: &[u8]) -> ReceiptKey {
+    let mut hasher = Sha256::new();
+    write_identity(namespace, job, |bytes| hasher.update(bytes));
+    hasher.update(payload);
+    hasher.finalize().into()
+}
+
+fn write_identity(namespace: &Name, job: &Job, mut write: impl FnMut(&[u8])) {
     let origin = enqueue_origin(job);
     let parts = [
         namespace.as_str(),
@@ -73,13 +95,10 @@ fn hash_job(namespace: &Name, job: &Job, payload: &[u8]) -> ReceiptKey {
         &origin,
     ];
 
-    let mut hasher = Sha256::new();
     for part in parts {
-        hasher.update((part.len() as u64).to_le_bytes());
-        hasher.update(part);
+        write(&(part.len() as u64).to_le_bytes());
+        write(part.as_bytes());
     }
-    hasher.update(payload);
-    hasher.finalize().into()
 }
 
 /// What distinguishes a job from others with the same id.

@@ -15,9 +15,6 @@ use super::retention_policy::run_id;
 use crate::databases::receipt::idempotency_key;
 use crate::run::retry_policy::backoff_fact;
 
-/// Payment providers accept keys of this length, with room for a suffix.
-const IDEMPOTENCY_KEY_DIGITS: usize = 32;
-
 /// What the guest sees of its job.
 pub(crate) fn build_guest_job(
     namespace: &Name,
@@ -38,8 +35,7 @@ pub(crate) fn build_guest_job(
     let jitter = id_hash as f64 / u64::MAX as f64;
     let backoff = backoff_fact(&handler.backoff, claimed.attempt, jitter);
 
-    let mut key = idempotency_key(namespace, job, job.facts().completed_us().unwrap_or(0));
-    key.truncate(IDEMPOTENCY_KEY_DIGITS);
+    let key = idempotency_key(namespace, job);
     let key_fact = (GuestJob::IDEMPOTENCY_KEY_FACT.to_owned(), key);
     let facts = trace_fact.into_iter().chain([backoff, key_fact]).collect();
 

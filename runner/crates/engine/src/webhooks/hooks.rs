@@ -10,7 +10,7 @@ use hourhand_store::Settlement;
 
 use super::attempt::WebhookAttempt;
 use super::origins::WebhookServerStatesByOrigin;
-use crate::databases::receipt::idempotency_key;
+use crate::databases::receipt::webhook_key;
 use crate::liveness::heartbeat_listener::{HeartbeatListener, OutgoingHeartbeat};
 use crate::run::attempt::JobAttempt;
 use crate::run::executor::JobExecutor;
@@ -57,7 +57,7 @@ async fn send_job(
     route: &HandlerVersionRoute,
 ) -> Option<Settlement> {
     // A retry of a completed job gets another key, or the application would drop it as a duplicate.
-    let key = idempotency_key(&executor.served.namespace, &job.job, job.job.life_us());
+    let key = webhook_key(&executor.served.namespace, &job.job, job.job.life_us());
     let mut guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
     guest_job
         .facts

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Mark};
+use hourhand_core::job::{ConcurrencyKey, JobState, JobView};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{lasting_name, named_record};
 use hourhand_store::operate::listing::{
@@ -18,8 +18,7 @@ use crate::RedisStore;
 use crate::connection::ResendPolicy;
 use crate::format::lanes::NumberedLanes;
 use crate::format::record::{
-    RECORD_ID_DIGITS, has_batch_ended_flag, parse_history, parse_lease, parse_record,
-    record_id_text,
+    RECORD_ID_DIGITS, has_batch_ended_flag, parse_lease, parse_record, record_id_text,
 };
 use crate::format::reply::{ArrayReplyReader, into_bytes};
 use crate::format::scan::SCAN_START;

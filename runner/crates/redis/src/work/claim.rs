@@ -27,7 +27,17 @@ use crate::format::reply::{ArrayReplyReader, into_number, unexpected_data};
 /// The items for each job in the reply to a claim: record id, record and lease.
 const ITEMS_PER_JOB: usize = 3;
 /// Room for the arguments of a claim of one lane.
-const TYPICAL_ARGUMENTS: usize = 13;
+const TYPICAL_ARGUMENTS: usize = 14;
+
+/// The first keys of both scripts.
+const CLAIM_KEYS: [&str; 10] = [
+    "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes",
+    "recalls",
+];
+const DAMAGE_KEYS: [&str; 2] = ["orphans", "malformed"];
+const GATE_KEYS: [&str; 7] = [
+    "lines", "open", "gates", "holds", "places", "rests", "members",
+];
 
 #[async_trait]
 impl ClaimJobs for RedisStore {
@@ -125,10 +135,7 @@ impl RedisStore {
         request: &ClaimRequest,
         claim: &LaneClaimRequest,
     ) -> Result<Value, StoreError> {
-        let mut keys = self.keys.globals_named(&[
-            "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes",
-            "recalls",
-        ]);
+        let mut keys = self.keys.globals_named(&CLAIM_KEYS);
         let indexes = self.keys.due_indexes(&claim.lane);
         keys.extend(indexes.iter().map(String::as_str));
 
@@ -169,7 +176,9 @@ impl RedisStore {
         });
 
         let mut indexes = Vec::new();
+        let mut needs_gates = false;
         for (claim, lane) in lanes.chain(keyed) {
+            needs_gates |= lane.is_for_keys() || claim.fleet.is_some();
             indexes.extend(self.keys.due_indexes(&lane));
             args.push(lane.queue.as_str());
             args.push(lane.kind.as_str());
@@ -177,8 +186,12 @@ impl RedisStore {
             args.push_number(claim.quota);
         }
 
-        let keys = self.keys.globals().iter().chain(&indexes);
-        let keys: Vec<&str> = keys.map(String::as_str).collect();
+        let mut keys = self.keys.globals_named(&CLAIM_KEYS);
+        keys.extend(self.keys.globals_named(&DAMAGE_KEYS));
+        keys.extend(indexes.iter().map(String::as_str));
+        if needs_gates {
+            keys.extend(self.keys.globals_named(&GATE_KEYS));
+        }
         self.run_claim(&self.scripts.claim, &keys, &args.slices())
             .await
     }

@@ -90,7 +90,6 @@ pub(crate) struct CoreModuleHandler {
     realloc: ModuleExport,
     handle: ModuleExport,
     initialize: Option<ModuleExport>,
-    post_return: Option<ModuleExport>,
 }
 
 impl CoreModuleHandler {
@@ -117,7 +116,6 @@ impl CoreModuleHandler {
             realloc: export(REALLOC)?,
             handle: export(HANDLE)?,
             initialize: module.get_export_index(INITIALIZE),
-            post_return: module.get_export_index(POST_RETURN),
         })
     }
 
@@ -155,13 +153,8 @@ impl CoreModuleHandler {
             called => called?,
         };
 
-        let result = heap.reader(store.as_context()).read_at(result_address)?;
-        if let Some(post_return) = &self.post_return {
-            typed_export::<u32, ()>(store, instance, post_return)?
-                .call_async(store, result_address)
-                .await?;
-        }
-        Ok(result)
+        // The SDK's `POST_RETURN` only frees the result, which the end of the instance does too.
+        heap.reader(store.as_context()).read_at(result_address)
     }
 }
 

@@ -127,10 +127,16 @@ pub(super) fn adapt_list(
 
 /// The value of a column. An array stays text here.
 pub(super) fn decode(oid: Oid, bytes: &[u8]) -> SqlValue {
+    if oid == BYTEA
+        && let Some(digits) = bytes.strip_prefix(b"\\x")
+        && let Ok(binary) = const_hex::decode(digits)
+    {
+        return SqlValue::Bytes(binary);
+    }
+
     let text = String::from_utf8_lossy(bytes);
     let value = match oid {
         BOOL => Some(SqlValue::Boolean(text == "t")),
-        BYTEA => from_hex(bytes).map(SqlValue::Bytes),
         TIMESTAMPTZ => timestamptz_to_utc(&text).map(SqlValue::Text),
         _ if INTEGERS.contains(&oid) => text.parse().ok().map(SqlValue::Integer),
         _ if FLOATS.contains(&oid) => text.parse().ok().map(SqlValue::Real),
@@ -138,18 +144,6 @@ pub(super) fn decode(oid: Oid, bytes: &[u8]) -> SqlValue {
         _ => None,
     };
     value.unwrap_or_else(|| SqlValue::Text(text.into_owned()))
-}
-
-fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let (pairs, []) = text.strip_prefix(b"\\x")?.as_chunks() else {
-        return None;
-    };
-
-    pairs
-        .iter()
-        .map(|[high, low]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok())
-        .collect()
 }
 
 /// Converts `2024-01-01 07:30:00.5+08` to RFC 3339 in UTC. `None` for `infinity`, and for years BC or after 9999.

@@ -203,7 +203,10 @@ fn a_full_history_may_have_dropped_a_completion() {
 fn a_full_history_may_have_dropped_a_requeue() {
     let may_be_requeued = |count| {
         let history = history(&vec!["R1|40|1|0|r|h|snoozed||"; count]);
-        waiting(0, &history).convert().marks.has(Mark::MayBeRequeued)
+        waiting(0, &history)
+            .convert()
+            .marks
+            .has(Mark::MayBeRequeued)
     };
 
     assert!(!may_be_requeued(EVENTS_KEPT - 1));

@@ -227,8 +227,12 @@ mod tests {
         }
 
         let mut was_running = retrying_since(cutoff_ms);
-        was_running.marks.set(Mark::AttemptStartedAt, cutoff_ms * 1_000);
-        assert!(!selection(&waiting, BulkCutoff::AtRequest(cutoff_ms)).matched_at_cutoff(&was_running));
+        was_running
+            .marks
+            .set(Mark::AttemptStartedAt, cutoff_ms * 1_000);
+        assert!(
+            !selection(&waiting, BulkCutoff::AtRequest(cutoff_ms)).matched_at_cutoff(&was_running)
+        );
     }
 
     #[test]

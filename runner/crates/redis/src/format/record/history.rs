@@ -41,12 +41,13 @@ pub(crate) struct LeaseFields<'a> {
 
 /// Parses a lease. `None` if it is not one of ours.
 pub(crate) fn parse_lease_fields(text: &str) -> Option<LeaseFields<'_>> {
-    const FIELD_COUNT: usize = 15;
-
-    // The fields are short, so splitting on a set of characters is faster than splitting on a
-    // single `char`.
-    let mut fields = text.splitn(FIELD_COUNT, [' ']);
-    let mut next_field = || fields.next();
+    // The fields are short, so a loop over bytes is faster than `split`.
+    let mut rest = text;
+    let mut next_field = || {
+        let (field, after) = rest.split_at(rest.bytes().position(|byte| byte == b' ')?);
+        rest = &after[1..];
+        Some(field)
+    };
 
     let session = next_field()?;
     let token = next_field()?.parse().ok()?;
@@ -62,7 +63,7 @@ pub(crate) fn parse_lease_fields(text: &str) -> Option<LeaseFields<'_>> {
     let kind = next_field()?;
     let _priority = next_field()?;
     let record_bytes = next_field()?.parse().ok()?;
-    let id = next_field()?;
+    let id = rest;
 
     Some(LeaseFields {
         session,

@@ -1,7 +1,6 @@
 //! Reads and writes the history of a job, and its end: its row in `past`.
 
 use hourhand_core::job::JobMarks;
-use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST};
 use hourhand_store::StoreError;
 use hourhand_store::history::{add_event, netstring};
 
