@@ -1,6 +1,5 @@
 -- Cancels jobs that have not ended. The runner of a leased job is asked to stop it. A job that may have a receipt stays in its
 -- lane, until a runner cancels it or completes it from that receipt.
---- @include flush
 --- @include metadata
 --- @include record
 --- @include past

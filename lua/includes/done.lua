@@ -52,13 +52,18 @@ local function drop_logs(rid)
   each_attached({ rid }, drop_attached)
 end
 
+-- Stages the removal of a job's record, with its past and all that `drop_logs` removes.
+local function drop_job(rid)
+  hdel(KEY.jobs, rid)
+  hdel(KEY.past, rid)
+  drop_logs(rid)
+end
+
 -- Stages the removal of one entry of a finished index with everything that belongs to it.
 local function drop_done(lane, state, member, entry)
   zrem(lane[DONE[state]], member)
   hincr(KEY.sizes, lane.done .. ':' .. state, -entry.bytes)
-  hdel(KEY.jobs, entry.rid)
-  hdel(KEY.past, entry.rid)
-  drop_logs(entry.rid)
+  drop_job(entry.rid)
   return drop_id(lane.queue, entry.id, entry.rid, state, entry.due or '0', entry.forget or '0')
 end
 

@@ -1,6 +1,5 @@
 -- The rules for ids: decides what becomes of each new job, and writes nothing.
 --- @include clock
---- @include fail
 --- @include order
 --- @include sequence
 --- @include base36

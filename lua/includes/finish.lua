@@ -58,9 +58,7 @@ local function finish(lane, job, past, state, policy)
     if state == 'd' then
       batch.dropped = batch.dropped + 1
     end
-    hdel(KEY.jobs, job.rid)
-    hdel(KEY.past, job.rid)
-    drop_logs(job.rid)
+    drop_job(job.rid)
     batch.ids = batch.ids + drop_id(job.queue, job.id, job.rid, state, past.due, past.forget, past.marks)
     return false
   end

@@ -6,12 +6,11 @@
 --
 -- lua/README.md has the names of gates, and their keys and records.
 --
--- All but limits, rates and the records of batches follow from the jobs. `flush` brings them up to date with everything that a script
--- writes. The doctor repairs them after damage.
+-- All but limits, rates and the records of batches follow from the jobs. `watch_gates` brings them up to date with everything that a script
+-- stages. The doctor repairs them after damage.
 --- @include clock
 --- @include stage
 --- @include member
---- @include metadata
 --- @include marks
 --- @include key_lines
 --- @include batches

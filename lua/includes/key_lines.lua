@@ -1,7 +1,6 @@
 -- The lines of keys and batches: the part of gates.lua that an enqueue needs too.
 --- @include clock
 --- @include metadata
---- @include marks
 --- @include record_text
 
 local function new_key_lines()

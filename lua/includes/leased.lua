@@ -51,7 +51,8 @@ local function lease_text(session, token, lane, part, rid, member, due, record, 
     return nil
   elseif lane ~= last_lane then
     local queue, kind = lane.queue, lane.kind
-    last_lane, last_part = lane, nil
+    last_lane = lane
+    last_part = nil -- The last header is of another lane.
     lane_head = '\31' .. queue .. '\31' .. (kind == queue and '' or kind) .. '\31'
     lane_words = ' ' .. queue .. ' ' .. kind .. ' '
   end

@@ -6,7 +6,6 @@
 --- @include member
 --- @include past
 --- @include holders
---- @include ids
 --- @include done
 --- @include waiting
 --- @include logs

@@ -1,5 +1,4 @@
 -- What each row of an outbox table does. runner/crates/sqlite/src/work/outbox_rows.rs has the same rules.
---- @include fail
 --- @include name
 --- @include key_lines
 --- @include cancelling

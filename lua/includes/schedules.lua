@@ -16,10 +16,7 @@
 --- @include arguments
 --- @include clock
 --- @include flush
---- @include lease
---- @include member
 --- @include record
---- @include past
 --- @include lanes
 --- @include waiting
 --- @include finish
@@ -109,9 +106,7 @@ while arguments.remain() do
     for _, entry in ipairs(doomed) do
       local job, lane = entry[1], entry[2]
       zrem(lane[job.part], job.member)
-      hdel(KEY.jobs, job.rid)
-      hdel(KEY.past, job.rid)
-      drop_logs(job.rid)
+      drop_job(job.rid)
       drop_id(job.queue, job.id, job.rid)
     end
     for _, new in ipairs(new_jobs) do

@@ -1,5 +1,5 @@
--- Staged writes. A script first reads and decides, and stages what it will write. `flush` checks the type of every key
--- that it will touch, and then writes. So foreign data under one of our names, or an error before that, leaves
+-- Staged writes. A script first reads and decides, and stages what it will write. It then checks the type of every key that it
+-- will touch, and writes, usually through flush.lua. So foreign data under one of our names, or an earlier error, leaves
 -- everything as it was (rule 7).
 --- @include clock
 --- @include chunked
@@ -45,20 +45,20 @@ local function zrem(key, member)
   del[#del + 1] = member
 end
 
-local function expect(type_of_key, key)
+local function expect(type_of_key, key, error_tag)
   local answer = redis.pcall(type_of_key == 'hash' and 'HLEN' or 'ZCARD', key)
   if type(answer) == 'table' and answer.err then
-    error({ err = 'HOURHAND_WRONGTYPE ' .. key .. ' is not ours: expected a ' .. type_of_key })
+    error({ err = (error_tag or 'HOURHAND_WRONGTYPE') .. ' ' .. key .. ' is not ours: expected a ' .. type_of_key })
   end
 end
 
 -- Fails if one of these keys has another type, or if this user may not write.
 local function check_before_writes(hashes, sorted_sets)
-  for i = 1, #hashes do
-    expect('hash', hashes[i])
+  for _, key in ipairs(hashes) do
+    expect('hash', key)
   end
-  for i = 1, #sorted_sets do
-    expect('zset', sorted_sets[i])
+  for _, key in ipairs(sorted_sets) do
+    expect('zset', key)
   end
 
   -- A user who lacks one of these would leave half of a step. All take three arguments.

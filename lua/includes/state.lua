@@ -17,19 +17,6 @@ local function holding_read(bucket)
   return tonumber(entries or '0'), tonumber(bytes or '0')
 end
 
--- Stages the size of a bucket after a change.
-local function holding_write(bucket, before, entries, bytes)
-  if entries > 0 then
-    hset(KEY.holdings, bucket, digits(entries) .. ' ' .. digits(bytes))
-    if before == 0 then
-      zadd(KEY.buckets, '0', bucket)
-    end
-  elseif before > 0 then
-    hdel(KEY.holdings, bucket)
-    zrem(KEY.buckets, bucket)
-  end
-end
-
 -- The staged changes of one bucket.
 local function bucket_open(name, key)
   local entries, bytes = holding_read(name)
@@ -63,6 +50,15 @@ local function bucket_put(bucket, key, old, version, value)
   return bucket_write(bucket, key, old, version, value)
 end
 
+-- Stages the size of a bucket after its changes.
 local function bucket_close(bucket)
-  holding_write(bucket.name, bucket.before, bucket.entries, math.max(bucket.bytes, 0))
+  if bucket.entries > 0 then
+    hset(KEY.holdings, bucket.name, digits(bucket.entries) .. ' ' .. digits(math.max(bucket.bytes, 0)))
+    if bucket.before == 0 then
+      zadd(KEY.buckets, '0', bucket.name)
+    end
+  elseif bucket.before > 0 then
+    hdel(KEY.holdings, bucket.name)
+    zrem(KEY.buckets, bucket.name)
+  end
 end

@@ -1,5 +1,4 @@
 -- The limits of retention in number and bytes.
---- @include clock
 --- @include stage
 --- @include ids
 --- @include attached

@@ -6,7 +6,6 @@
 -- Returns for each finding: check, place, message, what was done or ''
 --- @include globals
 --- @include arguments
---- @include clock
 --- @include flush
 --- @include record
 --- @include job

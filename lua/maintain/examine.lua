@@ -18,7 +18,6 @@
 --- @include lease
 --- @include member
 --- @include record
---- @include past
 --- @include lanes
 --- @include waiting
 --- @include finish

@@ -9,7 +9,6 @@
 --- @include arguments
 --- @include clock
 --- @include flush
---- @include lease
 --- @include member
 --- @include record
 --- @include past

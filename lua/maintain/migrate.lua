@@ -201,7 +201,7 @@ local function with_request(record)
   return record
 end
 
-local function without(record, name)
+local function without_fact(record, name)
   return record_changed(record, { options = options_with(record_parse('', record).options, name, nil) })
 end
 
@@ -213,13 +213,13 @@ local function with_current_facts(record, rid)
 
   -- Version 0.4 kept a fact that nothing reads any more.
   if record_value(record, 'hourhand.outbox_after') then
-    record = without(record, 'hourhand.outbox_after')
+    record = without_fact(record, 'hourhand.outbox_after')
   end
 
   -- Under version 0.3, a handler may have passed this key on to a job whose id it had chosen.
   local prefix = record_value(record, 'hourhand.made_id')
   if prefix and string.sub(job.id, 1, #prefix) ~= prefix then
-    record = without(record, 'hourhand.made_id')
+    record = without_fact(record, 'hourhand.made_id')
   end
 
   -- Early versions started the last job of a batch without giving it the option `b`.

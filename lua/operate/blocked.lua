@@ -5,7 +5,6 @@
 -- ARGV  record ids
 -- Returns for each '' when it may start, else `-`, followed by the name of a job that goes before it, if there is one
 --- @include globals
---- @include clock
 --- @include flush
 --- @include name
 

@@ -8,14 +8,8 @@
 -- Returns for each job done, asked, notfound, or the state that does not allow it; may stop early (each_job)
 --- @include globals
 --- @include arguments
---- @include clock
 --- @include flush
---- @include lease
---- @include member
---- @include record
---- @include past
 --- @include lanes
---- @include finish
 --- @include ended
 --- @include job
 
@@ -34,9 +28,7 @@ local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
   end
   if job.letter == 'w' then
     zrem(lane[job.part], job.member)
-    hdel(KEY.jobs, job.rid)
-    hdel(KEY.past, job.rid)
-    drop_logs(job.rid)
+    drop_job(job.rid)
     drop_id(job.queue, job.id, job.rid)
     return 'done'
   end

@@ -6,8 +6,6 @@
 -- Returns for each queue: state of the job, or '' when it has not ended or the id is free; due_ms; until when it
 --       has the id, in ms since 1970; 1 when its record is kept else 0
 --- @include globals
---- @include clock
---- @include flush
 --- @include record
 --- @include ids
 --- @include name

@@ -10,9 +10,7 @@
 -- Returns { how many were deleted, the mark }. Only 0 means that none is left.
 --- @include globals
 --- @include arguments
---- @include clock
 --- @include flush
---- @include lease
 --- @include member
 --- @include record
 --- @include lanes
@@ -80,9 +78,7 @@ for _, rid in ipairs(has_lines and rids or {}) do
   end
 end
 for i, text in ipairs(hmget(KEY.jobs, rids)) do
-  hdel(KEY.jobs, rids[i])
-  hdel(KEY.past, rids[i])
-  drop_logs(rids[i])
+  drop_job(rids[i])
   local record = text and record_parse(rids[i], text)
   if record then
     drop_id(record.queue, record.id, rids[i])

@@ -5,7 +5,6 @@
 -- ARGV  queue, cursor ('0' at first), about how many leases to read, the last place that counts (empty for all)
 -- Returns { next cursor ('0' at the end), how many prefetched jobs there were }
 --- @include globals
---- @include clock
 --- @include flush
 --- @include lease
 

@@ -6,12 +6,7 @@
 -- Returns for each job asked, running, notfound, or done if it has no lease; may stop early (each_job)
 --- @include globals
 --- @include arguments
---- @include clock
 --- @include flush
---- @include lease
---- @include member
---- @include record
---- @include past
 --- @include lanes
 --- @include job
 

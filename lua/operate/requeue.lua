@@ -8,17 +8,9 @@
 --- @include globals
 --- @include arguments
 --- @include clock
---- @include flush
---- @include lease
---- @include member
---- @include record
---- @include past
 --- @include lanes
---- @include waiting
---- @include finish
 --- @include ended
 --- @include job
---- @include logs
 --- @include requeue
 
 local bytes_max = arguments.number()

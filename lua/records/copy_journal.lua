@@ -7,14 +7,9 @@
 -- Errors Redis itself refuses with OOM when it is at its memory limit.
 --- @include globals
 --- @include arguments
---- @include clock
 --- @include flush
---- @include lease
---- @include member
---- @include record
 --- @include lanes
 --- @include journals
---- @include finish
 --- @include ended
 --- @include job
 

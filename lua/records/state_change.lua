@@ -3,11 +3,10 @@
 --
 -- KEYS  the globals, then the bucket's entries
 -- ARGV  the bucket, its limits in entries and bytes, then its reads and changes as in work/commit.lua
--- Returns 1, or 0 after a conflict
+-- Returns the version of the changed entries; nil after a conflict
 -- Errors Redis itself refuses with OOM when it is at its memory limit.
 --- @include globals
 --- @include arguments
---- @include clock
 --- @include flush
 --- @include commit_state
 
@@ -22,10 +21,10 @@ expect('hash', KEY.holdings)
 expect('zset', KEY.buckets)
 local values = judge_state(item)
 if not values then
-  return 0
+  return nil
 end
 
 local sequence = change_state(item, values, sequence_read())
 flush()
 sequence_write(sequence)
-return 1
+return digits(sequence)

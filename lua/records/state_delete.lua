@@ -5,7 +5,6 @@
 -- ARGV  the bucket, then the key; or '' and the most entries to delete
 -- Returns { how many it deleted, how many are left }
 --- @include globals
---- @include clock
 --- @include flush
 --- @include state
 

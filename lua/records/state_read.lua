@@ -6,7 +6,6 @@
 -- Returns { entries, bytes, then for each key: its `version value`, or nothing }
 --- @include globals
 --- @include clock
---- @include flush
 --- @include state
 
 local keys = {}

@@ -11,7 +11,6 @@
 --- @include arguments
 --- @include clock
 --- @include flush
---- @include lease
 --- @include member
 --- @include lanes
 --- @include waiting

@@ -40,9 +40,6 @@ if not known[1] then
   return reply
 end
 
---- @include flush
---- @include lease
---- @include member
 --- @include ids
 --- @include name
 --- @include job

@@ -10,7 +10,6 @@
 --- @include arguments
 --- @include clock
 --- @include flush
---- @include lease
 --- @include member
 --- @include lanes
 --- @include finish
@@ -39,9 +38,7 @@ local function depart(job)
   end
   local more = cmsgpack.pack(redis.call('HGET', KEY.past, rid), logs)
   post(OUTBOX, 0, has_id and 'M' or 'L', more, record)
-  hdel(KEY.jobs, rid)
-  hdel(KEY.past, rid)
-  drop_logs(rid)
+  drop_job(rid)
   if has_id then
     hdel(KEY.ids, job.queue .. '/' .. id)
     zadd(RESERVED, digits(ON_ITS_WAY + posted), job.queue .. '/' .. id)

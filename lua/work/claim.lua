@@ -2,7 +2,7 @@
 -- claim: leases the due jobs of some lanes to a session.
 --
 -- KEYS  those of KEY below, then for each lane its due indexes: high, normal, low, suspects. If a lane has keys or limits over
---       all runners, the seven keys of gates come last.
+--       all runners, the seven keys of gates come last, and then ids, logs, memory and made.
 -- ARGV  session, first token, due_max, ahead_max, look_ahead_ms, suspect (1 or 0), bytes_max, the highest beat
 --       that the session knows, 1 to tell all runners what is left (else 0), the lowest priority (1 to 3), then
 --       for each lane: queue, kind, the settings of its kind, and its quota. The settings are
@@ -25,7 +25,7 @@
 -- Damaged entries leave the index. Those without a valid name or due time go to `malformed`; those without a record of
 -- this lane go to the orphans. An index with foreign data is skipped, so that it stops no other lane.
 --
--- Every job is claimed here, and each key and each function costs every call. So this script doesn't get all globals, and defines
+-- Each key and each function costs every call. So this script doesn't get all globals, and defines
 -- what few claims need only at its first use.
 local KEY = {
   jobs = KEYS[1], running = KEYS[2], paused = KEYS[3], totals = KEYS[4], sessions = KEYS[5], holders = KEYS[6], meta = KEYS[7],
@@ -42,7 +42,7 @@ local GLOBALS = 12
 --- @include claim/leasing
 --- @include claim/heads
 
-local function define_rare_parts()
+local function define_lazy_functions()
 --- @include claim/keyed_lanes
 --- @include claim/limits
 --- @include claim/postponing
@@ -50,8 +50,8 @@ local function define_rare_parts()
 end
 
 local defined = nil
-local function rare_parts()
-  defined = defined or define_rare_parts()
+local function lazy_functions()
+  defined = defined or define_lazy_functions()
   return defined
 end
 
@@ -71,30 +71,31 @@ local indexes = new_due_indexes(open_lanes)
 local keyed_lanes = nil
 local limits = nil
 if request.has_keys or request.has_limits then
-  KEY.lines, KEY.open, KEY.gates, KEY.holds, KEY.places, KEY.rests, KEY.members = unpack(KEYS, GLOBALS + 4 * #lanes + 1)
+  KEY.lines, KEY.open, KEY.gates, KEY.holds, KEY.places, KEY.rests, KEY.members, KEY.ids, KEY.logs, KEY.memory, KEY.made =
+    unpack(KEYS, GLOBALS + 4 * #lanes + 1)
   if request.has_keys then
-    keyed_lanes = rare_parts().new_keyed_lanes(indexes)
+    keyed_lanes = lazy_functions().new_keyed_lanes(indexes)
     keyed_lanes.pair(open_lanes)
   end
-  limits = rare_parts().new_claim_limits(keyed_lanes)
+  limits = lazy_functions().new_claim_limits(keyed_lanes)
   limits.restrict(request, groups)
 end
 
 -- 3. Select entries of the due indexes: one suspect, the due jobs by priority, and then the jobs to prefetch.
-local select, slices = new_selection(open_lanes, indexes, keyed_lanes)
+local select_entries, slices = new_selection(open_lanes, indexes, keyed_lanes)
 local due_left = request.due_max
 if request.takes_suspect and due_left > 0 then
-  due_left = due_left - select(SUSPECTS, '-inf', NOW_TEXT, 1)
+  due_left = due_left - select_entries(SUSPECTS, '-inf', NOW_TEXT, 1)
 end
 for priority = 1, request.lowest_priority do
-  due_left = due_left - select(priority, '-inf', NOW_TEXT, due_left)
+  due_left = due_left - select_entries(priority, '-inf', NOW_TEXT, due_left)
 end
 
 local ahead_left = request.ahead_max
 if ahead_left > 0 then
   local ahead_until = digits(NOW_MS + request.look_ahead_ms)
   for priority = 1, request.lowest_priority do
-    ahead_left = ahead_left - select(priority, '(' .. NOW_TEXT, ahead_until, ahead_left)
+    ahead_left = ahead_left - select_entries(priority, '(' .. NOW_TEXT, ahead_until, ahead_left)
   end
 end
 
@@ -102,11 +103,13 @@ local reply = { NOW_US, '', '0', '0' }
 local claimed = 0
 if slices[1] then
   -- 4. Stage the pop: each job leaves its index, and gets a lease.
-  claimed = lease_slices(request, slices, indexes, keyed_lanes, limits, rare_parts, reply)
+  claimed = lease_slices(request, slices, indexes, keyed_lanes, limits, lazy_functions, reply)
 
-  -- 5. Write all of it, or nothing. A runner that could not write the completion of a job gets none.
-  check_before_writes({ KEY.running, KEY.holders, KEY.totals, KEY.past, KEY.sizes, KEY.recalls }, {})
-  write_stages(limits and rare_parts().watch_gates)
+  -- 5. Write all of it, or nothing. A runner that could not write the completion of a job gets none. For a job in a gate,
+  -- that takes settle.lua, which needs more keys. They are nil in other claims.
+  local sorted_sets = (limits or indexes.damaged > 0) and { KEY.orphans, KEY.malformed, KEY.memory, KEY.made } or {}
+  check_before_writes({ KEY.running, KEY.holders, KEY.totals, KEY.past, KEY.sizes, KEY.recalls, KEY.ids, KEY.logs }, sorted_sets)
+  write_stages(limits and lazy_functions().watch_gates)
   indexes.trim_damaged()
 end
 

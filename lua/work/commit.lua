@@ -38,7 +38,6 @@
 --- @include member
 --- @include record
 --- @include past
---- @include lanes
 --- @include waiting
 --- @include finish
 --- @include logs
@@ -74,22 +73,15 @@ local function check_call()
     fail('HOURHAND_WRONGTYPE', KEY.lanes .. ' is not ours: expected a set')
   end
 
-  -- As `expect`, for the keys of one run's effects. The caller then writes that completion without effects, and all
-  -- others as they are.
-  local function expect_room(type_of_key, key)
-    local answer = redis.pcall(type_of_key == 'hash' and 'HLEN' or 'ZCARD', key)
-    if type(answer) == 'table' and answer.err then
-      error({ err = 'HOURHAND_INVALID ' .. key .. ' is not ours: expected a ' .. type_of_key })
-    end
-  end
   expect('zset', KEY.buckets)
   expect('hash', KEY.holdings)
+  -- These are keys of one run's effects. With this tag, the caller writes that completion without effects, and all others as they are.
   for _, bucket in ipairs(call.buckets) do
-    expect_room('hash', bucket.key)
+    expect('hash', bucket.key, 'HOURHAND_INVALID')
   end
   for _, place in ipairs(call.places) do
     for part = 1, 3 do
-      expect_room('zset', place[part])
+      expect('zset', place[part], 'HOURHAND_INVALID')
     end
   end
   for _, lane in ipairs(call.lanes) do

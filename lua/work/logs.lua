@@ -23,7 +23,7 @@ local function number_for(list, attempt)
   local last = list.latest % LIFE
   local life = list.latest - last
   if attempt < last then
-    -- A program of the first versions requeued the job, and set no mark.
+    -- The attempts have gone back without a mark, as when a snooze follows crashes.
     life = life + LIFE
   end
   local number, opening, place = digits(life + attempt), last == 0 and digits(list.latest), nil

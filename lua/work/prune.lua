@@ -174,21 +174,16 @@ if more then
 end
 local again = next_end < NEVER and digits(math.max(next_end - NOW_MS, 0)) or ''
 
-local function are_empty(lane, parts)
-  if lane.foreign then
+local function is_at_rest(lane)
+  if lane.foreign or tonumber(redis.call('HGET', KEY.totals, lane.queue .. ':running') or '0') > 0 then
     return false
   end
-  for _, part in ipairs(parts) do
+  for _, part in ipairs({ 1, 2, 3, 4, DONE.d }) do
     if redis.call('ZCARD', lane[part]) > 0 then
       return false
     end
   end
   return true
-end
-
-local function is_at_rest(lane)
-  local held = tonumber(redis.call('HGET', KEY.totals, lane.queue .. ':running') or '0')
-  return held <= 0 and are_empty(lane, { 1, 2, 3, 4, 7 })
 end
 
 local rested = 0

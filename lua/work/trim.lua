@@ -6,8 +6,6 @@
 -- ARGV  for each class: queue, kind, five arguments of its policy (see includes/finish.lua)
 --- @include globals
 --- @include arguments
---- @include clock
---- @include flush
 --- @include lanes
 --- @include finish
 

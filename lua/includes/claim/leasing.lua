@@ -31,7 +31,7 @@ end
 
 -- Stages a lease for each selected job, and the removal of its entry. Appends its record id, record and lease to `reply`, and
 -- counts it in `lane.claimed`. Returns the number of leases. `keyed_lanes` and `limits` are only used for lanes that have such.
-local function lease_slices(request, slices, indexes, keyed_lanes, limits, rare_parts, reply)
+local function lease_slices(request, slices, indexes, keyed_lanes, limits, lazy_functions, reply)
   local rids = records_that_fit(slices, request.bytes_max)
   local records = hmget(KEY.jobs, rids)
 
@@ -70,7 +70,7 @@ local function lease_slices(request, slices, indexes, keyed_lanes, limits, rare_
 
       if not lease then
         indexes.set_aside(is_well_formed and KEY.orphans or KEY.malformed, lane, member, due)
-      elseif not (find(record, '"hourhand.follows"', 1, true) and rare_parts().postpone(lane[part], rid, record, request.look_ahead_ms)) then
+      elseif not (find(record, '"hourhand.follows"', 1, true) and lazy_functions().postpone(lane[part], rid, record, request.look_ahead_ms)) then
         running[2 * claimed + 1] = rid
         running[2 * claimed + 2] = lease
         if lane.is_keyed or lane.limits then

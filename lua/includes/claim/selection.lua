@@ -69,7 +69,7 @@ local function new_selection(lanes, indexes, keyed_lanes)
   end
 
   -- Adds up to `want` entries between two due times from one part of all lanes. Returns their number.
-  local function select(part, from, to, want)
+  local function select_entries(part, from, to, want)
     -- Lanes for keys are read from the gates, whatever their indexes have.
     if want <= 0 or (indexes.is_empty[part] and not keyed_lanes) then
       return 0
@@ -107,5 +107,5 @@ local function new_selection(lanes, indexes, keyed_lanes)
     return total
   end
 
-  return select, slices
+  return select_entries, slices
 end

@@ -5,7 +5,6 @@
 -- ARGV  name, how many last jobs to name
 -- Returns { 'done' }, { 'notfound' }, or { 'in use', the batch (see includes/batch_seen.lua) }
 --- @include globals
---- @include clock
 --- @include key_lines
 --- @include batch_seen
 

@@ -9,6 +9,7 @@ import sys
 import time
 from collections import defaultdict
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
 from statistics import median
 
@@ -28,6 +29,7 @@ FIGURES = ["enqueue", "cancel", "enqueue_many"]
 SINGLES = 1_000
 # Each one starts a process.
 SINGLE_COMMANDS = 50
+POLL_S = 1
 
 # Microseconds for a job, by interface and figure.
 Times = dict[tuple[str, str], float]
@@ -82,23 +84,32 @@ def time_outbox(site: Site, count: int, payload: str) -> Times:
 
 
 def time_run(site: Site, ids: str, count: int, payload: str) -> Times:
-    """From the resume of a queue until all its jobs have completed. `ids` is `chosen` or `generated`."""
+    """From the resume of a queue to the end of its last job. `ids` is `chosen` or `generated`."""
     lines = [json.loads(job(ids, n, "0s", payload)) for n in range(count)]
-    for line in lines if ids == "generated" else []:
-        del line["id"]
+    if ids == "generated":
+        for line in lines:
+            del line["id"]
     (site.folder / "jobs.ndjson").write_text("\n".join(map(json.dumps, lines)))
     site.ask("queue", "pause", ids)
     site.ask("enqueue", "--ndjson", "jobs.ndjson")
 
-    start = time.monotonic()
+    waiting_since = time.monotonic()
     site.ask("queue", "resume", ids)
-    while (left := count - json.loads(site.ask("queue", "show", ids, "--json"))["completed_total"]) > 0:
-        site.pause(start, f"{left} jobs have not completed")
-        time.sleep(left / 50_000)
-    return {(f"{ids} ids", "run"): (time.monotonic() - start) * 1e6 / count}
+    start = time.time()
+    while json.loads(site.ask("queue", "show", ids, "--json"))["completed_total"] < count:
+        site.pause(waiting_since, "jobs have not completed")
+        time.sleep(POLL_S)
+
+    [last] = json.loads(site.ask("job", "list", "--queue", ids, "--limit", "1", "--json"))["items"]
+    return {(f"{ids} ids", "run"): (datetime.fromisoformat(last["finished_at"]).timestamp() - start) * 1e6 / count}
 
 
 def measure(binary: Path, store: str, count: int, payload: str) -> Times:
+    times: Times = {}
+    for ids in ("generated", "chosen"):
+        with ExitStack() as stack:
+            times |= time_run(Site(stack, binary, "postgres", store), ids, count, payload)
+
     with ExitStack() as stack:
         address = f"127.0.0.1:{free_port()}"
         site = Site(stack, binary, "postgres", store, address)
@@ -108,7 +119,6 @@ def measure(binary: Path, store: str, count: int, payload: str) -> Times:
         (site.folder / "node_modules/hourhand").symlink_to(ROOT / "sdk/js")
         (site.folder / "client.ts").write_text((HERE / "clients/client.ts").read_text())
 
-        times = time_run(site, "generated", count, payload) | time_run(site, "chosen", count, payload)
         times |= time_command(site, count, payload)
         for name in CLIENTS:
             times |= time_client(site, name, env, count, payload)

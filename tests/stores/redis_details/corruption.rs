@@ -1,8 +1,8 @@
 //! Damage in Redis, made behind the store's back. The doctor finds and repairs each. Afterwards the audit, which is
 //! independent of the doctor, finds nothing.
 
-use hourhand_core::job::JobState;
-use hourhand_store::{DoctorFinding, FindJobs, FindingSeverity, RepairStore};
+use hourhand_core::job::{ConcurrencyKey, JobState};
+use hourhand_store::{ClaimJobs, DoctorFinding, FindJobs, FindingSeverity, RepairStore};
 
 use redis::{Commands, Connection};
 
@@ -494,4 +494,29 @@ async fn keys_and_batches_that_wait_for_lost_jobs_are_found_and_repaired() {
         let () = fixture.client().del(key("running")).expect("deleted");
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_writes_nothing_if_foreign_data_would_stop_it_or_its_settle() {
+    let keyed = job("a").with_key(ConcurrencyKey::Ordering("x"));
+
+    for (foreign, waiting, has_orphan) in [("malformed", job("a"), true), ("logs", keyed, false)] {
+        let fixture = RedisFixture::start().await;
+        let store = fixture.store();
+        enqueue_one(store, &waiting).await;
+        store.lanes().await.expect("lanes");
+
+        let mut client = fixture.client();
+        let () = client.set(key(foreign), "x").expect("set");
+        if has_orphan {
+            let () = client
+                .zadd(key("due:a:a:n"), "00000000099999", 5)
+                .expect("added");
+        }
+        let before = fixture.contents().await;
+
+        let request = ManualRunner::new(store, "s").request(&["a"], 5);
+        assert!(store.claim(&request).await.is_err(), "{foreign}");
+        assert_eq!(fixture.contents().await, before, "{foreign}");
+    }
 }

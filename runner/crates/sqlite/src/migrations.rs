@@ -47,7 +47,7 @@ pub(crate) fn apply(connection: &Connection, from_version: usize) -> rusqlite::R
         connection.execute_batch(migration)?;
         if version == VERSION_WITH_MARKS {
             convert_pasts(connection)?;
-            free_started_last_jobs(connection)?;
+            give_started_last_jobs_own_gates(connection)?;
             records::convert_all(connection)?;
         }
     }
@@ -55,7 +55,7 @@ pub(crate) fn apply(connection: &Connection, from_version: usize) -> rusqlite::R
 }
 
 /// Gives the last job of a batch a gate of its own if it has started. One that waits again has such a gate already.
-fn free_started_last_jobs(connection: &Connection) -> rusqlite::Result<()> {
+fn give_started_last_jobs_own_gates(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch(
         "UPDATE keyed SET gate = 'l' || (SELECT lane FROM jobs WHERE record = keyed.record) || '/~' || record \
          WHERE gate LIKE 'b%' AND record IN (SELECT record FROM jobs) AND record NOT IN (SELECT record FROM lines) \

@@ -107,7 +107,7 @@ async fn must_fail(what: &str, hostile: &Guest) {
     module_must_fail(&format!("{what}, wrapped"), &as_component(&module)).await;
 }
 
-/// For a guest that misbehaves only after its result was taken. Run directly, it is not called again, so it completes.
+/// For a guest that misbehaves only after its result was taken. The direct path doesn't call post-return, so there the job completes.
 async fn must_fail_after_result(what: &str, hostile: &Guest) {
     module_must_fail(&format!("{what}, wrapped"), &as_component(&hostile.build())).await;
 

@@ -30,14 +30,14 @@ pub(crate) fn job_receipt_key(namespace: &Name, job: &Job) -> ReceiptKey {
     hash_job(namespace, job, &job.payload)
 }
 
-/// The key by which a server recognises the attempts of one job, in hex digits. `life_us` is the time of the job's last
-/// completion, or 0, so that an operator's retry of a completed job isn't dropped as a duplicate.
-pub(crate) fn webhook_key(namespace: &Name, job: &Job, life_us: u64) -> String {
+/// The key by which an application recognises the attempts of one webhook job, in hex digits. It includes the time of the job's
+/// last completion, so that an operator's retry of a completed job isn't dropped as a duplicate.
+pub(crate) fn webhook_key(namespace: &Name, job: &Job) -> String {
     let key = job_receipt_key(namespace, job);
-    sha256_of(&[&key[..], &life_us.to_le_bytes()].concat())
+    sha256_of(&[&key[..], &job.life_us().to_le_bytes()].concat())
 }
 
-/// Like [`webhook_key`], for a handler. Every job gets one, and SHA-256 would cost a short job a twentieth of its time.
+/// The key that a handler sends for the same purpose. Every job gets one, and SHA-256 would cost a short job a twentieth of its time.
 pub(crate) fn idempotency_key(namespace: &Name, job: &Job) -> String {
     let mut hasher = blake3::Hasher::new();
     write_identity(namespace, job, |bytes| {

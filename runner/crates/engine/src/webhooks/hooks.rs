@@ -56,8 +56,7 @@ async fn send_job(
     job: &Arc<ActiveJob>,
     route: &HandlerVersionRoute,
 ) -> Option<Settlement> {
-    // A retry of a completed job gets another key, or the application would drop it as a duplicate.
-    let key = webhook_key(&executor.served.namespace, &job.job, job.job.life_us());
+    let key = webhook_key(&executor.served.namespace, &job.job);
     let mut guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
     guest_job
         .facts

@@ -99,7 +99,7 @@ lua! {
     "operate/batches/": batch batches delete_batch;
     "operate/keys/": backlog_step held_step key_jobs keys;
     "records/": add_token change_canaries change_schedules copy_journal add_minute_counts prune_journals minute_counts_since scan
-        state_change state_delete state_read state_set withdraw_schedules write_journals;
+        state_change state_delete state_read withdraw_schedules write_journals;
     "maintain/": check_permissions check_references check_sequence copy_note count_jobs examine export
         identity import key_types migrate quarantine_key;
     "shards/": arrive ask_ids depart has_room read_outbox shard_map wants_jobs;

@@ -1,6 +1,6 @@
 //! Reads and changes the state of handlers: the Rust side of lua/records/state_read.lua,
-//! lua/records/state_set.lua, lua/records/state_change.lua and lua/records/state_delete.lua. Also
-//! lists buckets and entries for operators.
+//! lua/records/state_change.lua and lua/records/state_delete.lua. Also lists
+//! buckets and entries for operators.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::{check_state_entry, check_state_keys};
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::{HandlerStateStore, Page, StoreError};
+use redis::Value;
 
 use crate::RedisStore;
 use crate::connection::ResendPolicy;
@@ -167,37 +168,21 @@ impl HandlerStateStore for RedisStore {
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError> {
         check_state_entry(key, value)?;
 
-        let args = [bucket.as_str().as_bytes(), key.as_bytes(), value];
-        let script = &self.scripts.state_set;
+        let change = StateChange::Set(Bytes::copy_from_slice(value));
+        let effects = StateEffects {
+            changes: vec![(key.to_owned(), change)],
+            ..StateEffects::unbounded(bucket.clone())
+        };
         // Safe to retry: a second run sets the same value again.
-        let reply = self
-            .connection
-            .run_script(script, &self.bucket_keys(bucket), &args, ResendPolicy::Once)
-            .await?;
-        into_number(reply)
+        into_number(self.write_state(&effects, ResendPolicy::Once).await?)
     }
 
     async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError> {
         effects.validate().map_err(StoreError::Invalid)?;
-        let keys = self.bucket_keys(&effects.bucket);
-        let mut args = vec![
-            effects.bucket.as_str().into(),
-            effects.entries_max.to_string().into(),
-            effects.bytes_max.to_string().into(),
-        ];
-        push_reads_and_changes(&mut args, effects);
 
         // No retry: a second run would report a conflict with the first.
-        let reply = self
-            .connection
-            .run_script(
-                &self.scripts.state_change,
-                &keys,
-                &args,
-                ResendPolicy::Never,
-            )
-            .await?;
-        Ok(into_number::<u64>(reply)? == 1)
+        let reply = self.write_state(effects, ResendPolicy::Never).await?;
+        Ok(reply != Value::Nil)
     }
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
@@ -240,6 +225,26 @@ impl HandlerStateStore for RedisStore {
 }
 
 impl RedisStore {
+    /// Runs lua/records/state_change.lua.
+    async fn write_state(
+        &self,
+        effects: &StateEffects,
+        resend: ResendPolicy,
+    ) -> Result<Value, StoreError> {
+        let keys = self.bucket_keys(&effects.bucket);
+        let mut args = vec![
+            effects.bucket.as_str().into(),
+            effects.entries_max.to_string().into(),
+            effects.bytes_max.to_string().into(),
+        ];
+        push_reads_and_changes(&mut args, effects);
+
+        let script = &self.scripts.state_change;
+        self.connection
+            .run_script(script, &keys, &args, resend)
+            .await
+    }
+
     /// The first `limit` names of buckets that sort after `after`.
     async fn bucket_names(
         &self,

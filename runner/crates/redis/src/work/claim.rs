@@ -35,6 +35,8 @@ const CLAIM_KEYS: [&str; 10] = [
     "recalls",
 ];
 const DAMAGE_KEYS: [&str; 2] = ["orphans", "malformed"];
+/// What only lua/work/settle.lua writes.
+const SETTLE_KEYS: [&str; 4] = ["ids", "logs", "memory", "made"];
 const GATE_KEYS: [&str; 7] = [
     "lines", "open", "gates", "holds", "places", "rests", "members",
 ];
@@ -191,6 +193,7 @@ impl RedisStore {
         keys.extend(indexes.iter().map(String::as_str));
         if needs_gates {
             keys.extend(self.keys.globals_named(&GATE_KEYS));
+            keys.extend(self.keys.globals_named(&SETTLE_KEYS));
         }
         self.run_claim(&self.scripts.claim, &keys, &args.slices())
             .await

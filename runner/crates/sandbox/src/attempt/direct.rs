@@ -2,7 +2,8 @@
 //!
 //! A wrapped module is four instances, and the adapter to WASI 0.2 grows its memory at the first call. That is a third of
 //! the cost of a short job. SDK handlers without files need neither, so the runner passes their values itself, by
-//! the canonical ABI of the component model. Such a module is still wrapped once, to check it. Tests compare both ways.
+//! the canonical ABI of the component model, but without its post-return call. Such a module is still wrapped once, to check it.
+//! Tests compare both ways.
 
 use std::sync::Arc;
 
@@ -153,7 +154,7 @@ impl CoreModuleHandler {
             called => called?,
         };
 
-        // The SDK's `POST_RETURN` only frees the result, which the end of the instance does too.
+        // `POST_RETURN` isn't called: it only frees the result, and the instance is dropped next.
         heap.reader(store.as_context()).read_at(result_address)
     }
 }

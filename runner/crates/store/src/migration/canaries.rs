@@ -56,7 +56,7 @@ pub fn convert_canaries(text: &str) -> Option<String> {
         canary.add_kinds(vec![kind.clone()]);
         canary.count.add_parts_to_step(kind);
     }
-    record.drop_promotions_without_versions();
+    record.drop_promotions_without_manifests();
     record.merge_canaries_of_one_module();
     for (kind, modules) in std::mem::take(&mut record.tried) {
         record.add_earlier_candidates(kind, modules);
@@ -68,7 +68,7 @@ pub fn convert_canaries(text: &str) -> Option<String> {
 impl Record {
     /// When version 0.2 rewrote the record, it dropped the manifests. A promotion that changed only the manifest then names
     /// the same version twice.
-    fn drop_promotions_without_versions(&mut self) {
+    fn drop_promotions_without_manifests(&mut self) {
         for promotions in self.promoted.values_mut() {
             promotions.retain(|promotion| {
                 promotion["stable"] != promotion["candidate"]

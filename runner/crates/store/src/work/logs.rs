@@ -64,7 +64,7 @@ pub fn number_for(latest: u64, attempt: u32) -> u64 {
     let last_attempt = latest % REQUEUE_STRIDE;
     let base = latest - last_attempt;
 
-    // A lower attempt means that an early version has requeued the job without writing a marker.
+    // The attempts can go back without a marker, as when a snooze follows crashes.
     if attempt < last_attempt {
         return base + REQUEUE_STRIDE + attempt;
     }
