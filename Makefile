@@ -259,7 +259,7 @@ bench-neighbours: setup guests ## a good kind's start delay next to each bad kin
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/neighbours.py $(BENCH)
 
-bench-clients: setup guests ## enqueues and cancels through the command, each client and the outbox table: BENCH="--store redis" ROUNDS=1 (two minutes for each round and store)
+bench-clients: setup guests ## enqueues and cancels through the command, each client and the outbox table: BENCH="--store redis" ROUNDS=1 (five minutes for each round and store)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/clients.py $(addprefix --rounds ,$(ROUNDS)) $(BENCH)
 

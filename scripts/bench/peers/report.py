@@ -106,6 +106,7 @@ class Goal:
 # Hourhand's value over a peer's, for the median of the rounds' ratios.
 GOALS: dict[tuple[str, str], Goal] = {
     ("rust_whole_warm_per_second", "bullmq"): Goal(plain=1.05, package=1.2, target=1.5),
+    ("rust_whole_warm_per_second", "apalis-redis"): Goal(plain=0.6, package=0.6, target=0.85),
     ("javascript_whole_warm_per_second", "bullmq"): Goal(plain=0.4, package=0.44, target=0.6),
     ("python_whole_warm_per_second", "celery"): Goal(plain=0.6, package=0.7, target=0.9),
     ("javascript_receiver_warm_per_second", "bullmq"): Goal(plain=0.6, package=0.58, target=1),
