@@ -105,8 +105,8 @@ if slices[1] then
   -- 4. Stage the pop: each job leaves its index, and gets a lease.
   claimed = lease_slices(request, slices, indexes, keyed_lanes, limits, lazy_functions, reply)
 
-  -- 5. Write all of it, or nothing. A runner that could not write the completion of a job gets none. For a job in a gate,
-  -- that takes settle.lua, which needs more keys. They are nil in other claims.
+  -- 5. Write all of it, or nothing. A runner that could not write the completion of a job gets none. A job in a gate is
+  -- settled by settle.lua, so its keys are checked too. In other claims, the last two keys of each list are nil.
   local sorted_sets = (limits or indexes.damaged > 0) and { KEY.orphans, KEY.malformed, KEY.memory, KEY.made } or {}
   check_before_writes({ KEY.running, KEY.holders, KEY.totals, KEY.past, KEY.sizes, KEY.recalls, KEY.ids, KEY.logs }, sorted_sets)
   write_stages(limits and lazy_functions().watch_gates)

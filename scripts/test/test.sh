@@ -48,7 +48,7 @@ test_further() {
 
 # What the benchmarks make of their figures. The measurements themselves run on demand.
 check_benchmarks() (
-    cd scripts/bench/peers && python3 -m doctest report.py nginx.py updates.py compare_builds.py kinds.py && python3 -m py_compile ./*.py celery/*.py dbos/app.py &&
+    cd scripts/bench/peers && python3 -m doctest report.py nginx.py updates.py compare_builds.py kinds.py clients.py && python3 -m py_compile ./*.py celery/*.py dbos/app.py &&
         printf '%s\n' node/*.js | xargs -n 1 node --check
 )
 

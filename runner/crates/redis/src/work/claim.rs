@@ -35,7 +35,7 @@ const CLAIM_KEYS: [&str; 10] = [
     "recalls",
 ];
 const DAMAGE_KEYS: [&str; 2] = ["orphans", "malformed"];
-/// What only lua/work/settle.lua writes.
+/// Keys that lua/work/settle.lua writes, which a claim of jobs in gates checks first.
 const SETTLE_KEYS: [&str; 4] = ["ids", "logs", "memory", "made"];
 const GATE_KEYS: [&str; 7] = [
     "lines", "open", "gates", "holds", "places", "rests", "members",
