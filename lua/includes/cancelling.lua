@@ -38,8 +38,7 @@ local function new_canceller(message, policy)
       end
       job.past.marks.cancelling = true
       job.past.due = digits(math.min(job.due, NOW_MS))
-      hset(KEY.past, job.rid, past_text(job.past))
-      wait_in(lane[job.part], lane.name, job.past.due, job.member)
+      wait_with_past(lane, job.rid, job.priority, job.past)
       return 'asked'
     end
     past_note(job.past, 'cancelled', '', '', message)

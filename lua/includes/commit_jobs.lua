@@ -97,7 +97,7 @@ local function enqueue_children(item, call, outbox, sequence)
   end
   local ids = hmget(KEY.ids, fields)
   local jobs_set, ids_set = stage(KEY.jobs, 'hash').set, stage(KEY.ids, 'hash').set
-  local largest, lookalikes, indexes, blocked, n, m = 0, false, {}, {}, #jobs_set, #ids_set
+  local lookalikes, indexes, blocked, n, m = false, {}, {}, #jobs_set, #ids_set
   for i, job in ipairs(item.jobs) do
     local class, id, field = job.class, job.id, fields[i]
     local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(class, id, ids[i]))
@@ -146,9 +146,6 @@ local function enqueue_children(item, call, outbox, sequence)
       end
       jobs_set[n + 1], jobs_set[n + 2], n = rid, record, n + 2
       ids_set[m + 1], ids_set[m + 2], m = field, rid, m + 2
-      if #record > largest then
-        largest = #record
-      end
       local place, index = class.place, indexes[class.key]
       place.new = (place.new or 0) + 1
       lookalikes = lookalikes or class.numbered
@@ -165,9 +162,6 @@ local function enqueue_children(item, call, outbox, sequence)
         indexes[class.key] = { set = set, count = #set, head = heads[class.key] }
       end
     end
-  end
-  if largest > tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0') then
-    hset(KEY.meta, 'record_max', digits(largest))
   end
   if lookalikes then
     hset(KEY.meta, 'lookalikes', '1')

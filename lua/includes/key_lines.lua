@@ -118,9 +118,7 @@ local function new_key_lines()
     if options then
       record = record_changed(record, { options = options .. option, payload = payload })
       redis.call('HSET', KEY.jobs, rid, record)
-      if #record > tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0') then
-        redis.call('HSET', KEY.meta, 'record_max', digits(#record))
-      end
+      note_record_bytes(#record)
     end
   end
 

@@ -18,10 +18,9 @@ end
 
 -- The index of a lane for a job: 1 high, 2 normal, 3 low; 4 for suspects, which are jobs with two recorded crashes or
 -- more, whatever their priority.
-local PART = { h = 1, n = 2, l = 3 }
 local function part_of(priority, crashes)
   if crashes >= 2 then
     return 4
   end
-  return PART[priority] or 2
+  return priority == 'h' and 1 or priority == 'l' and 3 or 2
 end

@@ -1,4 +1,5 @@
 -- Writes the record of a job: see lua/README.md.
+--- @include clock
 
 -- All arguments are the stored texts. `head` has the fields before the id, each with its separator.
 local function record_text(head, id, enqueued, delay, options, payload)
@@ -20,4 +21,11 @@ end
 -- The field `id` for a generated id with this random part.
 local function generated_id_text(suffix)
   return '\30' .. suffix
+end
+
+-- Raises `record_max` for a record that has been written.
+local function note_record_bytes(bytes)
+  if bytes > (tonumber(redis.call('HGET', KEY.meta, 'record_max') or '') or 0) then
+    redis.call('HSET', KEY.meta, 'record_max', digits(bytes))
+  end
 end

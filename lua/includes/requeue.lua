@@ -18,9 +18,7 @@ local META_COMPLETED, completions = 'hourhand.completed_us', {}
 -- Writes a changed record. It can't be staged, because `flush` takes a staged record for a new job, which joins its batch.
 local function record_rewrite(rid, record)
   redis.call('HSET', KEY.jobs, rid, record)
-  if #record > (tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0') or 0) then
-    redis.call('HSET', KEY.meta, 'record_max', digits(#record))
-  end
+  note_record_bytes(#record)
 end
 
 -- The time for the metadata of a job that is being requeued; nil if the job has it already.
@@ -57,8 +55,7 @@ local function requeue(job, lane, message)
   local logs = logs_read(job.rid)
   logs.progress = ''
   logs_mark(logs)
-  hset(KEY.past, job.rid, past_text(past))
-  wait_in(lane[part_of(job.priority, 0)], lane.name, past.due, member_long(past.order, job.rid, 0, 0))
+  wait_with_past(lane, job.rid, job.priority, past)
 end
 
 -- Call this in place of `flush`. `edited` is nil, or has the `rid` and the new `record` of an edited job.

@@ -30,7 +30,6 @@ local function reschedule(job, lane, due, message)
   job.past.due = digits(due)
   past_note(job.past, 'rescheduled', '', '', message)
   job.past.marks.rescheduled_us = NOW_US
-  hset(KEY.past, job.rid, past_text(job.past))
-  wait_in(lane[job.part], lane.name, job.past.due, member_long(job.past.order, job.rid, job.past.attempt, job.past.crashes))
+  wait_with_past(lane, job.rid, job.priority, job.past)
   return 'done'
 end

@@ -29,8 +29,7 @@ local SCHEDULES, DUE = KEYS[#KEYS - 1], KEYS[#KEYS]
 local lanes, by_name = lanes_read(arguments)
 local most = arguments.number()
 local added = 0
-local sequence, record_max = sequence_read(), tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
-local before = record_max
+local sequence = sequence_read()
 expect('hash', SCHEDULES)
 expect('zset', DUE)
 -- Foreign data under this must show before the first write.
@@ -63,7 +62,6 @@ local function add(new, gone)
   hset(KEY.ids, field, rid)
   hincr(KEY.totals, lane.queue .. ':enqueued', 1)
   wait_in(lane[new.part], lane.name, digits(due), new_member(rid, due, NOW_MS))
-  record_max = math.max(record_max, #record)
 end
 
 local function schedule_write(name, version, wake, record)
@@ -129,9 +127,6 @@ while arguments.remain() do
 end
 if added > 0 and redis.call('HLEN', SCHEDULES) + added > most then
   return { 'full' }
-end
-if record_max > before then
-  hset(KEY.meta, 'record_max', digits(record_max))
 end
 flush()
 sequence_write(sequence)

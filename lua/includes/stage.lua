@@ -45,10 +45,10 @@ local function zrem(key, member)
   del[#del + 1] = member
 end
 
-local function expect(type_of_key, key, error_tag)
+local function expect(type_of_key, key)
   local answer = redis.pcall(type_of_key == 'hash' and 'HLEN' or 'ZCARD', key)
   if type(answer) == 'table' and answer.err then
-    error({ err = (error_tag or 'HOURHAND_WRONGTYPE') .. ' ' .. key .. ' is not ours: expected a ' .. type_of_key })
+    error({ err = 'HOURHAND_WRONGTYPE ' .. key .. ' is not ours: expected a ' .. type_of_key })
   end
 end
 

@@ -27,6 +27,12 @@ local function wait_in(key, lane, due, member)
   end
 end
 
+-- Stages the past of a waiting job, and its place in its lane.
+local function wait_with_past(lane, rid, priority, past)
+  hset(KEY.past, rid, past_text(past))
+  wait_in(lane[part_of(priority, past.crashes)], lane.name, past.due, member_long(past.order, rid, past.attempt, past.crashes))
+end
+
 -- Call this after `flush`. Runners know when the first job is due, so later ones need no signal.
 local function publish_heads()
   for _, head in pairs(heads) do

@@ -21,7 +21,6 @@
 
 local lanes, by_name = lanes_read(arguments)
 local put, known_lanes, buckets, batches = {}, {}, {}, {}
-local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
 -- Foreign data under this must show before the first write.
 redis.call('SCARD', KEY.lanes)
 
@@ -72,7 +71,6 @@ function put.j(lane, rid, record, past_of_job, ended_ms, progress, marks, id_fro
   lane = lanes[tonumber(lane)]
   known_lanes[lane.name] = true
   hset(KEY.jobs, rid, record)
-  record_max = math.max(record_max, #record)
   if has_id then
     note_lookalike(job.id)
     hset(KEY.ids, field, rid)
@@ -159,7 +157,6 @@ end
 for _, bucket in pairs(buckets) do
   bucket_close(bucket)
 end
-hset(KEY.meta, 'record_max', digits(record_max))
 flush()
 for name, batch in pairs(batches) do
   gates().batches.set_batch('b/' .. name, unpack(batch))

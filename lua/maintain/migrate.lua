@@ -184,19 +184,13 @@ local function with_completion(record, completed_us, may_be_outdated)
   return record
 end
 
-local function note_size(record)
-  if #record > (tonumber(redis.call('HGET', KEY.meta, 'record_max') or '') or 0) then
-    redis.call('HSET', KEY.meta, 'record_max', digits(#record))
-  end
-end
-
 -- Version 0.3 had the hashes of an `Idempotency-Key` only in the job's source.
 local function with_request(record)
   local job = record_parse('', record)
   local hashes = job and string.match('\30' .. job.options, '\30s[^\30]* key:(%x+%.%x+)')
   if hashes and not record_value(record, 'hourhand.request') then
     record = record_with(record, 'hourhand.request', hashes)
-    note_size(record)
+    note_record_bytes(#record)
   end
   return record
 end
@@ -226,7 +220,7 @@ local function with_current_facts(record, rid)
   local last_job = record_value(record, 'hourhand.after_batch') and stored(rid, record)
   if last_job and (last_job.marks.ran or last_job.lease) and string.sub(last_job.options, -2) ~= '\30b' then
     record = record_changed(record, { options = last_job.options .. '\30b' })
-    note_size(record)
+    note_record_bytes(#record)
   end
   return record
 end
@@ -269,7 +263,7 @@ function steps.put_pasts()
     if record and record_parse(rid, record) then
       record = with_completion(record, completed_us, may_be_outdated)
       redis.call('HSET', KEY.jobs, rid, record)
-      note_size(record)
+      note_record_bytes(#record)
     end
     redis.call('HSET', KEY.past, rid, past)
   end

@@ -18,6 +18,7 @@
 
 local jobs_max = arguments.number()
 local bytes_max = arguments.number()
+local PART = { h = 1, n = 2, l = 3 }
 local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
 local left = math.min(jobs_max, math.max(1, math.floor(bytes_max / math.max(record_max, 1))))
 local mark = arguments.number() or sequence_read()

@@ -28,8 +28,7 @@ if answered then
   return answered
 end
 local _, lanes = lanes_read(arguments)
-local meta = redis.call('HMGET', KEY.meta, ARRIVED, 'record_max')
-local arrived, record_max = tonumber(meta[1] or '0'), tonumber(meta[2] or '0')
+local arrived = tonumber(redis.call('HGET', KEY.meta, ARRIVED) or '0')
 if arrived < tonumber(must_have_arrived) then
   return { err = 'HOURHAND_GAP earlier jobs of the outbox were lost here, and must come first' }
 end
@@ -45,7 +44,6 @@ local function create(job, record, more, field)
   local text, logs = cmsgpack.unpack(more)
   local past = text and past_parse(text)
   hset(KEY.jobs, rid, record)
-  record_max = math.max(record_max, #record)
   if field then
     taken[field] = { rid = rid, record = record }
     hset(KEY.ids, field, rid)
@@ -58,8 +56,7 @@ local function create(job, record, more, field)
   end
   if past then
     past.order = rid
-    hset(KEY.past, rid, past_text(past))
-    wait_in(lane[part_of(job.priority, past.crashes)], lane.name, past.due, member_long(rid, rid, past.attempt, past.crashes))
+    wait_with_past(lane, rid, job.priority, past)
   else
     wait_in(lane[part_of(job.priority, 0)], lane.name, digits(job.enqueued + job.delay), rid)
   end
@@ -91,11 +88,10 @@ local function contest(letter, more, record, is_taken)
   local past = cmsgpack.unpack(more)
   local due = past and tonumber(past_parse(past).due) or job.enqueued + job.delay
 
-  hset(KEY.meta, 'record_max', digits(record_max))
   flush()
   sequence_write(sequence)
   local disposition = enqueue_contested({ record = record, due = due, on_conflict = rule, is_conflict = is_taken }, lanes)
-  sequence, record_max, taken = sequence_read(), tonumber(redis.call('HGET', KEY.meta, 'record_max')), {}
+  sequence, taken = sequence_read(), {}
   return disposition == 'kept' or disposition == 'conflict'
 end
 
@@ -142,7 +138,6 @@ while arguments.remain() do
   end
 end
 hset(KEY.meta, ARRIVED, digits(arrived))
-hset(KEY.meta, 'record_max', digits(record_max))
 flush()
 sequence_write(sequence)
 publish_heads()

@@ -17,9 +17,8 @@
 --       and class, id and payload of each
 -- Returns a string with one letter for each completion: D done, S stale, C conflict. A line follows for each
 --       completion with skipped new jobs: its place, and which jobs were skipped.
--- Errors HOURHAND_INVALID: another lane than the job has, a new job due more than 100 years ahead, or foreign
---       data where a new job or a change of state would go. Then one run is at fault, not the store. Nothing is
---       written.
+-- Errors HOURHAND_INVALID: another lane than the job has, or a new job due more than 100 years ahead. Then one run is at
+--       fault, not the store. Nothing is written.
 --
 -- Each completion is decided and written before the next. After a conflict no effect is written, the job is back in its
 -- place, and the attempt does not count. Its past keeps the conflict for a repeat of the call. From the second conflict
@@ -75,13 +74,12 @@ local function check_call()
 
   expect('zset', KEY.buckets)
   expect('hash', KEY.holdings)
-  -- These are keys of one run's effects. With this tag, the caller writes that completion without effects, and all others as they are.
   for _, bucket in ipairs(call.buckets) do
-    expect('hash', bucket.key, 'HOURHAND_INVALID')
+    expect('hash', bucket.key)
   end
   for _, place in ipairs(call.places) do
     for part = 1, 3 do
-      expect('zset', place[part], 'HOURHAND_INVALID')
+      expect('zset', place[part])
     end
   end
   for _, lane in ipairs(call.lanes) do
@@ -100,17 +98,9 @@ local function mark_stepped(lease)
     flush()
     record = record_with(record, 'hourhand.stepped_us', digits(math.max(NOW_US, completed + 1)))
     redis.call('HSET', KEY.jobs, lease.rid, record)
-    hset(KEY.meta, 'record_max', digits(math.max(#record, tonumber(redis.call('HGET', KEY.meta, 'record_max') or '') or 0)))
+    note_record_bytes(#record)
     lease.record_bytes = #record
   end
-end
-
--- Adds to a completion the past of its job, its recall, and whether it was cancelled.
-local function read_job_of(item, lease)
-  local text = redis.call('HGET', KEY.past, item.rid)
-  item.past = text and past_parse(text) or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
-  item.recall = redis.call('HGET', KEY.recalls, item.rid)
-  item.is_cancelled = is_cancel_requested(lease, item.recall, item.past)
 end
 
 -- Stages the cancel of the new job that `enqueue_children` has named in `item.cancelled_hand_over`. The message is
@@ -158,6 +148,10 @@ local function settle(item, lease, why, note)
   end
   -- The run came to its end, so its crashes in a row are over (rule 11).
   past.attempt, past.crashes, past.state = math.max(lease.attempt - 1 - lease.crashes, 0), 0, 'w'
+  if past.marks.dying then
+    -- The look for its receipt has the number of its last attempt.
+    past.attempt = lease.attempt - 1
+  end
   if not why then
     logs_mark(logs_read(lease.rid))
     past.attempt, past.due = 0, item.step_due
@@ -165,9 +159,7 @@ local function settle(item, lease, why, note)
     local ms = CONFLICT_MS * 2 ^ math.min(conflicts, CONFLICTS_COUNTED)
     past.due = digits(NOW_MS + ms + tonumber(lease.token) % ms * SPREAD % ms)
   end
-  hset(KEY.past, lease.rid, past_text(past))
-  wait_in(item.lane[part_of(lease.priority, past.crashes)], item.lane.name, past.due,
-    member_long(past.order, lease.rid, past.attempt, past.crashes))
+  wait_with_past(item.lane, lease.rid, lease.priority, past)
   return true
 end
 
@@ -197,7 +189,11 @@ local function commit_all()
     elseif why and item.conflict == '' then
       answers[n] = 'C'
     else
-      read_job_of(item, lease)
+      local past = redis.call('HGET', KEY.past, item.rid)
+      item.past = past and past_parse(past) or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
+      item.recall = redis.call('HGET', KEY.recalls, item.rid)
+      item.is_cancelled = is_cancel_requested(lease, item.recall, item.past)
+
       local note = ''
       if values and item.step_due then
         mark_stepped(lease)

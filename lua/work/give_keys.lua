@@ -16,8 +16,7 @@
 --- @include record_text
 
 local lanes = lanes_read(arguments)
-local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
-local given, before, held_by = 0, record_max, {}
+local given, held_by = 0, {}
 -- Foreign data under this must show before the first write.
 redis.call('SCARD', KEY.lanes)
 
@@ -31,7 +30,6 @@ while arguments.remain() do
   if lease and is_readable and lease.session == session and lease.token == token and lease.kind == lane.kind
     and lease.queue == lane.queue and redis.call('HGET', KEY.recalls, rid) ~= recall_text(lease, 'c') then
     local new = record_changed(record, { head = before_id, options = string.sub(after_times, 2, -2) })
-    record_max = math.max(record_max, #new)
     hset(KEY.jobs, rid, new)
     hdel(KEY.running, rid)
     hdel(KEY.recalls, rid)
@@ -42,9 +40,6 @@ while arguments.remain() do
     given = given + 1
     pending.not_run[rid] = true
   end
-end
-if record_max > before then
-  hset(KEY.meta, 'record_max', digits(record_max))
 end
 flush()
 drop_empty_holders(held_by)

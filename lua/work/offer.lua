@@ -25,7 +25,7 @@
 
 local lanes = lanes_read(arguments)
 local before = sequence_read()
-local sequence, record_max = before, tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
+local sequence = before
 local reply, used, leased, taken_ids, known_lanes = {}, {}, {}, {}, {}
 -- Foreign data under this must show before the first write.
 redis.call('SCARD', KEY.lanes)
@@ -137,7 +137,6 @@ local function make(offer)
   local own = number == rid
   local record = record_changed(offer.head .. offer.rest, { id = own and generated_id_text(suffix) or offer.id })
   hset(KEY.jobs, rid, record)
-  record_max = math.max(record_max, #record)
   taken_ids[offer.field] = true
   if not own then
     hset(KEY.ids, offer.field, rid)
@@ -182,7 +181,6 @@ while arguments.remain() do
   local answer, rid = take(read_offer())
   reply[#reply + 1], reply[#reply + 2] = answer, rid
 end
-hset(KEY.meta, 'record_max', digits(record_max))
 flush()
 if sequence > before then
   sequence_write(sequence)

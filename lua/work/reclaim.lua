@@ -117,9 +117,7 @@ local function reclaim(lease, lane, past, recall, has_receipts, cost)
     kept = finish(lane, lease, past, 'd', policy_for(lease.rid, dead_policy))
     dead = dead + 1
   else
-    hset(KEY.past, lease.rid, past_text(past))
-    wait_in(lane[part_of(lease.priority, past.crashes)], lane.name, past.due,
-      member_long(past.order, lease.rid, past.attempt, past.crashes))
+    wait_with_past(lane, lease.rid, lease.priority, past)
     ready = ready + 1
   end
   if started and kept then

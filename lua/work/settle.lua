@@ -120,9 +120,7 @@ local function settle(item, lease, past)
     past.due = digits(math.min(tonumber(past.due), NOW_MS))
   end
   past.state = 'w'
-  hset(KEY.past, lease.rid, past_text(past))
-  wait_in(lane[part_of(lease.priority, past.crashes)], lane.name, past.due,
-    member_long(past.order, lease.rid, past.attempt, past.crashes))
+  wait_with_past(lane, lease.rid, lease.priority, past)
 end
 
 local pasts = hmget(KEY.past, rids)

@@ -240,10 +240,8 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
         );
         let batch = [plain, committing(&claimed[1], effects())];
         let refused = store.settle(&batch).await;
-        let told = match &refused {
-            Err(StoreError::Invalid(text)) if is_of_one_run => text,
-            Err(StoreError::Refused { message: text, .. }) if !is_of_one_run => text,
-            _ => panic!("{foreign}: {refused:?}"),
+        let Err(StoreError::Refused { message: told, .. }) = &refused else {
+            panic!("{foreign}: {refused:?}");
         };
         assert!(
             told.contains(&key(foreign)) || !is_of_one_run,
@@ -260,18 +258,14 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
                 [SettleReply::Done],
                 "{foreign}: the other is not at fault"
             );
-            let without = Settlement {
-                effects: None,
-                outcome: dead(),
-                ..bad
-            };
+
+            let _: () = fixture.client().del(key(foreign)).expect("removed");
             assert_eq!(
-                hand.settle_all(&[without]).await,
+                hand.settle_all(&[bad]).await,
                 [SettleReply::Done],
-                "{foreign}"
+                "{foreign}: the job has waited for the repair"
             );
         }
-        let _: () = fixture.client().del(key(foreign)).expect("removed");
     }
 }
 

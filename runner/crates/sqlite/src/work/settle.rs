@@ -394,7 +394,8 @@ impl SettlementWriter<'_> {
             // The look for its receipt has the number of its last attempt.
             past.attempt = lease.attempt.saturating_sub(1);
         }
-        if past.marks.is_ending() {
+        // Its end waits for nothing but the backoff of a conflict, which could otherwise repeat at full speed.
+        if past.marks.is_ending() && !past.marks.has(Mark::Conflicts) {
             past.due_ms = past.due_ms.min(tx.now_ms);
         }
 
