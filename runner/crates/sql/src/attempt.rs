@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_util::attempt_clock::AttemptClock;
 use tokio::sync::Mutex;
@@ -86,6 +87,8 @@ struct DatabaseAttemptState {
     verdict: Option<DatabaseAttemptVerdict>,
     /// The database of a statement that has no answer yet.
     unanswered: Option<(Arc<Database>, DatabaseAccess)>,
+    /// The deadline with which the current statement was sent. A wait for a core may have moved the job's since.
+    sent_deadline: Option<Monotonic>,
 }
 
 impl DatabaseAttemptState {

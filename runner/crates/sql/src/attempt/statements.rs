@@ -338,6 +338,7 @@ impl DatabaseAttempt {
             let slot = state.session.insert(slot);
             self.check_lease()?;
             query.limits = self.current_limits(query.limits);
+            state.sent_deadline = Some(query.limits.deadline);
 
             let was_usable = slot.is_usable();
             self.has_committed
@@ -427,9 +428,12 @@ impl DatabaseAttempt {
         query.limits = self.current_limits(query.limits);
         transaction.clock = self.clock.get().cloned();
 
-        let rows = transaction.run(query).await?;
-        transaction.statement_error = None;
-        Ok(rows)
+        let answer = transaction.run(query).await;
+        if answer.is_ok() {
+            transaction.statement_error = None;
+        }
+        state.sent_deadline = Some(query.limits.deadline);
+        answer
     }
 
     /// Runs a statement with the grant `autocommit` in a transaction, which is rolled back later.
@@ -542,6 +546,10 @@ impl SqlExecutor for DatabaseAttempt {
             });
         }
 
+        let deadline = match state.sent_deadline.take() {
+            Some(deadline) => deadline,
+            None => self.current_limits(limits).deadline,
+        };
         let error = match answer {
             Ok(rows) => return Ok(rows),
             // The server has ended the statement at the job's deadline. The job's timeout follows.
@@ -550,9 +558,7 @@ impl SqlExecutor for DatabaseAttempt {
                 | StatementError::EndsAttempt(
                     DatabaseAttemptVerdict::Retry(_) | DatabaseAttemptVerdict::Conflict(_),
                 ),
-            ) if monotonic() >= self.current_limits(limits).deadline => {
-                std::future::pending().await
-            }
+            ) if monotonic() >= deadline => std::future::pending().await,
             Err(StatementError::ForHandler(error)) => {
                 self.handler_error(error, grant.access, statement)
             }
