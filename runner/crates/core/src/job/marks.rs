@@ -165,8 +165,7 @@ impl JobMarks {
 
     /// Sets all values of the changes.
     pub fn apply(&mut self, changes: &MarkChanges) {
-        self.0.retain(|(mark, _)| !changes.removes(*mark));
-        for &(mark, value) in &changes.values {
+        for &(mark, value) in &changes.0 {
             self.set(mark, value);
         }
     }
@@ -238,53 +237,30 @@ impl JobMarks {
 
 impl fmt::Display for JobMarks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_values(f, self.0.iter().copied())
+        write_values(f, &self.0)
     }
 }
 
 /// New values for some marks of a job. Its text is that of marks, with `=0` for one that is removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MarkChanges {
-    /// A bit for each mark that is removed. Every completion removes most of them.
-    removed: u64,
-    values: Vec<(Mark, u64)>,
-}
-
-const _: () = assert!(Mark::ALL.len() <= u64::BITS as usize);
+pub struct MarkChanges(Vec<(Mark, u64)>);
 
 impl MarkChanges {
     /// The new value of a mark, if it changes.
     pub fn get(&self, mark: Mark) -> Option<u64> {
-        if self.removes(mark) {
-            return Some(0);
-        }
-        value_of(&self.values, mark)
+        value_of(&self.0, mark)
     }
 
     /// Sets a new value. 0 and `false` remove the mark.
     pub fn set(&mut self, mark: Mark, value: impl Into<u64>) {
-        let bit = 1 << mark as u32;
-        self.values.retain(|(other, _)| *other != mark);
-
-        match value.into() {
-            0 => self.removed |= bit,
-            value => {
-                self.removed &= !bit;
-                self.values.push((mark, value));
-            }
-        }
-    }
-
-    fn removes(&self, mark: Mark) -> bool {
-        self.removed & (1 << mark as u32) != 0
+        self.0.retain(|(other, _)| *other != mark);
+        self.0.push((mark, value.into()));
     }
 }
 
 impl fmt::Display for MarkChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let removed = Mark::ALL.into_iter().filter(|mark| self.removes(*mark));
-        let zeros = removed.map(|mark| (mark, 0));
-        write_values(f, zeros.chain(self.values.iter().copied()))
+        write_values(f, &self.0)
     }
 }
 
@@ -293,21 +269,17 @@ fn value_of(values: &[(Mark, u64)], mark: Mark) -> Option<u64> {
     Some(*value)
 }
 
-fn write_values(
-    f: &mut fmt::Formatter<'_>,
-    values: impl Iterator<Item = (Mark, u64)>,
-) -> fmt::Result {
-    let mut values = values.peekable();
-    if values.peek().is_none() {
+fn write_values(f: &mut fmt::Formatter<'_>, values: &[(Mark, u64)]) -> fmt::Result {
+    if values.is_empty() {
         return f.write_str(NONE);
     }
 
-    for (index, (mark, value)) in values.enumerate() {
+    for (index, (mark, value)) in values.iter().enumerate() {
         if index > 0 {
             f.write_str(",")?;
         }
         f.write_str(mark.as_str())?;
-        if value != 1 {
+        if *value != 1 {
             write!(f, "={value}")?;
         }
     }
@@ -334,7 +306,6 @@ mod tests {
     fn changes_leave_other_marks_as_they_are() {
         let mut changes = MarkChanges::default();
         changes.set(Mark::Unconfirmed, false);
-        changes.set(Mark::Conflicts, false);
         changes.set(Mark::Conflicts, 3_u32);
         assert_eq!(changes.to_string(), "unconfirmed=0,conflicts=3");
 

@@ -161,13 +161,14 @@ pub(crate) fn may_still_start(executor: &JobExecutor, job: &ActiveJob) -> bool {
 
 /// Frees the job's slot, and counts the memory that its log and outcome use until it is settled.
 fn free_slot(executor: &JobExecutor, job: &ActiveJob, settlement: &Settlement) {
-    let in_flight = &executor.in_flight;
-    let outcome_bytes = job.log.bytes() + settlement_bytes(settlement);
-
-    match &settlement.run {
-        Some(run) => in_flight.end_attempt(job, run.duration_us, outcome_bytes),
-        None => in_flight.free_slot(job.token(), outcome_bytes),
+    if let Some(run) = &settlement.run {
+        executor
+            .in_flight
+            .record_attempt(&job.job.kind, run.duration_us);
     }
+
+    let outcome_bytes = job.log.bytes() + settlement_bytes(settlement);
+    executor.in_flight.free_slot(job.token(), outcome_bytes);
 }
 
 /// The settlement of a job during which the runner panicked.

@@ -15,7 +15,7 @@ use hourhand_fleet::work::KindSlotUsage;
 use hourhand_sandbox::AttemptStopReason;
 use hourhand_store::{ClaimedJob, Settlement};
 use hourhand_telemetry::metrics::RunnerSlotCounts;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::active_job::ActiveJob;
@@ -163,6 +163,12 @@ impl InFlightJobs {
         self.table.lock().active.clone()
     }
 
+    pub(crate) fn record_attempt(&self, kind: &Name, duration_us: u64) {
+        let mut table = self.table.lock();
+        let average_us = table.attempt_us.entry(kind.clone()).or_insert(duration_us);
+        *average_us = (7 * *average_us + duration_us) / 8;
+    }
+
     /// See [`SHORT_ATTEMPT_US`]. False before a kind's first attempt has ended.
     pub(crate) fn is_short(&self, kind: &Name) -> bool {
         let table = self.table.lock();
@@ -274,25 +280,7 @@ impl InFlightJobs {
 
     /// Frees the slot of a job whose guest has returned. The job stays until it is settled.
     pub(crate) fn free_slot(&self, token: u64, outcome_bytes: usize) {
-        self.free_slot_in(self.table.lock(), token, outcome_bytes);
-    }
-
-    /// Like [`Self::free_slot`], and counts the attempt for [`Self::is_short`].
-    pub(crate) fn end_attempt(&self, job: &ActiveJob, duration_us: u64, outcome_bytes: usize) {
         let mut table = self.table.lock();
-        match table.attempt_us.get_mut(&job.job.kind) {
-            Some(average_us) => *average_us = (7 * *average_us + duration_us) / 8,
-            None => drop(table.attempt_us.insert(job.job.kind.clone(), duration_us)),
-        }
-        self.free_slot_in(table, job.token(), outcome_bytes);
-    }
-
-    fn free_slot_in(
-        &self,
-        mut table: MutexGuard<'_, InFlightTable>,
-        token: u64,
-        outcome_bytes: usize,
-    ) {
         if let Some(entry) = table.entries.get(&token)
             && entry.stage == InFlightStage::Running
         {
