@@ -2,6 +2,8 @@
 //! and operators. After each step, the answer and the data of the store must agree with the model. So the rules are
 //! tested in unexpected orders.
 //!
+//! Runners may leave a commit in doubt, and prune with the retention that is in force.
+//!
 //! Some runs also mix keys, limits, batches, `id_until`, `at_latest`, deadlines and schedules. They print how often each
 //! of these rules decided something (`coverage`), and go on until each has.
 //!
@@ -26,6 +28,7 @@ mod offer;
 mod operate;
 mod ops;
 mod queries;
+mod reclaim;
 mod retention;
 mod schedules;
 mod settle;

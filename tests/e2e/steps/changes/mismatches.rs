@@ -1,5 +1,6 @@
 //! Runs meet code that doesn't match their stored steps, as during a rolling deploy.
 
+use hourhand_core::job::Mark;
 use hourhand_core::steps::{RawJson, Step, StepKind};
 use serde_json::{Value, json};
 
@@ -12,6 +13,7 @@ on_both_stores! {
     a_run_outlasts_a_runner_with_older_code
     each_mismatch_uses_all_attempts_and_a_broken_rule_only_one
     a_mismatch_reopens_no_stored_failure
+    a_mismatch_is_no_failure_of_the_step_that_failed_before
     a_run_that_quotes_the_mismatch_of_its_child_still_retries_it
 }
 
@@ -155,6 +157,35 @@ fn a_mismatch_reopens_no_stored_failure(store: StoreKind) {
 
     let stored = &sagas.steps("run")[0];
     assert!(stored.refused && !stored.reopened, "{stored:?}");
+}
+
+/// Otherwise that step would catch the mismatch, if the run ends after a commit in doubt.
+fn a_mismatch_is_no_failure_of_the_step_that_failed_before(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let actions = json!([
+        {"enqueue": hand_over(), "if_env": "NEW"},
+        {"step": "a"},
+        {"step": "pay", "fail_for_good": true},
+    ]);
+    let has_failed_step = || {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let id = "run".parse().unwrap();
+            let views = sagas.store.open().find(None, &id).await.unwrap();
+            views[0].marks.has(Mark::FailedStep)
+        })
+    };
+
+    let mut old_runner = sagas.here.runner(&[]);
+    sagas.enqueue(&[saga("run", actions)]);
+    sagas.failure("run");
+    old_runner.stop();
+    assert!(has_failed_step());
+
+    sagas.manifest(NEW_VERSION);
+    sagas.here.ok(&["dead", "retry", "run"]);
+    let _new_runner = sagas.here.runner(&[]);
+    assert!(sagas.failure("run").contains("this run hands over"));
+    assert!(!has_failed_step());
 }
 
 fn a_run_that_quotes_the_mismatch_of_its_child_still_retries_it(store: StoreKind) {

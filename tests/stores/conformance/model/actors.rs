@@ -130,7 +130,7 @@ impl SimulatedActors {
                     }
                 }
             }
-            (StoreOp::Reclaim(leases, _), _) => self.old_leases.extend(leases.iter().cloned()),
+            (StoreOp::Reclaim(leases, ..), _) => self.old_leases.extend(leases.iter().cloned()),
             (StoreOp::Enqueue(jobs), StoreReply::Enqueued(replies)) => {
                 for (job, reply) in jobs.iter().zip(replies) {
                     if job.id.is_none() {

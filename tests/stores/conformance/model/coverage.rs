@@ -1,4 +1,5 @@
-//! Counts how often each rule of keys, limits, batches, ids, expiry and schedules has decided something in a run.
+//! Counts how often each rule of keys, limits, batches, ids, expiry, schedules, receipts and retention has decided
+//! something in a run.
 
 use std::collections::BTreeMap;
 
@@ -65,6 +66,12 @@ rules! {
     StartedSlotStays
     PrefetchedSlotIsRecalled
     ScheduleIsStale
+    CancelWaitsForReceipt
+    SettleWaitsForReceipt
+    ReclaimWaitsForReceipt
+    EndingJobFreesId
+    RetentionInForceMovesDate
+    DeadLetterKeepsLaterDate
 }
 
 #[derive(Debug, Clone, Default)]

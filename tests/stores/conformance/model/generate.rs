@@ -3,17 +3,20 @@
 //! Mutants depend on the steps that the fixed seeds draw. If you add, remove or reorder a draw here or in a submodule,
 //! run `make mutants`.
 
+mod doubt;
 mod effects;
 pub(super) mod features;
 mod ids;
 mod jobs;
 
+use std::collections::BTreeMap;
+
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{DELAY_MS_MAX, DueTime, JobState, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
-    BATCH_MAX, ClaimRequest, ClaimedJob, JobListQuery, JobRef, Lane, LaneClaimRequest, ListedLease,
-    LogWrite, Retention,
+    BATCH_MAX, ClaimRequest, ClaimedJob, JobListQuery, JobRef, KindRetention, Lane,
+    LaneClaimRequest, ListedLease, LogWrite, LostRunner, Retention,
 };
 
 use super::actors::SimulatedActors;
@@ -49,6 +52,11 @@ pub(super) fn next_op(
             remove_some_jobs(random, model, actors)
         };
     }
+    if random.once_in(20)
+        && let Some(op) = doubt::next_op(random, model)
+    {
+        return op;
+    }
     if actors.uses_all_features
         && let Some(op) = features::next_op(random, model, actors, now_ms)
     {
@@ -79,7 +87,7 @@ pub(super) fn next_op(
         88 => StoreOp::Pause(random_queue(random)),
         89..=90 => StoreOp::Resume(random_queue(random)),
         91 if random.once_in(4) => StoreOp::Purge(random_queue(random)),
-        91 | 92 => StoreOp::Prune,
+        91 | 92 => random_prune(random),
 
         93 => StoreOp::Find(
             (!random.once_in(3)).then(|| random_queue(random)),
@@ -211,6 +219,19 @@ pub(super) fn random_retention(random: &mut XorshiftRng) -> Retention {
             ..KEEP
         },
     }
+}
+
+/// A prune by a runner that serves some of the kinds.
+fn random_prune(random: &mut XorshiftRng) -> StoreOp {
+    let mut by_kind = BTreeMap::new();
+    for kind in KINDS {
+        if random.once_in(2) {
+            let finished = random_retention(random);
+            let dead = random_retention(random);
+            by_kind.insert(name(kind), KindRetention { finished, dead });
+        }
+    }
+    StoreOp::Prune(by_kind)
 }
 
 /// The settings of a claim that all lanes of a kind share.
@@ -361,7 +382,20 @@ fn random_reclaim(
     }
 
     leases.truncate(BATCH_MAX);
-    StoreOp::Reclaim(leases, random_retention(random))
+
+    let mut lost = LostRunner {
+        was_stopping: random.once_in(4),
+        ..LostRunner::default()
+    };
+    if random.once_in(2) {
+        lost.kinds_with_receipts = [name(KINDS[0]), name(KINDS[1])].into();
+    }
+    for listed in &leases {
+        if random.once_in(2) {
+            lost.restartable_tokens.insert(listed.lease.token);
+        }
+    }
+    StoreOp::Reclaim(leases, random_retention(random), lost)
 }
 
 /// Jobs that were claimed earlier, offered as if the store had lost them. Superseded jobs are left out, because they

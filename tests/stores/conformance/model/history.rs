@@ -207,6 +207,10 @@ impl JobHistory {
         self.ended_us = Some(now.micros());
     }
 
+    pub(super) fn cancelling(&mut self, attempt: u32, now: TimeWindow) {
+        self.push_event("cancelling", attempt, now.micros());
+    }
+
     pub(super) fn rescheduled(&mut self, attempt: u32, now: TimeWindow) {
         self.push_event("rescheduled", attempt, now.micros());
     }

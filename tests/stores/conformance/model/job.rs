@@ -1,6 +1,7 @@
 //! A job of the model, and its comparison with the store's view.
 
 pub(super) mod deadline;
+pub(super) mod doubt;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use hourhand_core::names::JobId;
 use hourhand_store::{ClaimedJob, Lane, Lease, RecallAction, SessionId};
 
 use self::deadline::{deadline_of, expiry_of};
+use self::doubt::CommitDoubt;
 use super::gates::rates::CountedStart;
 use super::history::JobHistory;
 use super::window::TimeWindow;
@@ -114,6 +116,7 @@ pub(super) struct ModelJob {
     /// Whether a crash is recorded, or a run that counts as a start.
     pub(super) has_run: bool,
     pub(super) was_requeued: bool,
+    pub(super) doubt: CommitDoubt,
     /// Whether it has had any run, or has replaced a job that held their ordering key.
     pub(super) has_had_turn: bool,
     /// Whether it keeps its ordering key without a lease.
@@ -189,6 +192,7 @@ impl ModelJob {
             is_keyed: new_job.key().is_some(),
             has_run: false,
             was_requeued: false,
+            doubt: CommitDoubt::default(),
             has_had_turn: false,
             holds_key: false,
             dead_keeps_key: false,
@@ -290,6 +294,12 @@ impl ModelJob {
         self.active_lease().is_some() && !self.is_leased_for_key() && self.is_due(now)
     }
 
+    /// Whether it was cancelled, and has not ended yet.
+    pub(super) fn is_being_cancelled(&self) -> bool {
+        let recall = self.active_lease().and_then(|active| active.recall);
+        self.doubt.is_cancelling || recall == Some(RecallAction::Cancel)
+    }
+
     pub(super) fn is_leased_for_key(&self) -> bool {
         self.active_lease().is_some_and(|active| active.is_for_key)
     }
@@ -312,6 +322,11 @@ impl ModelJob {
     pub(super) fn set_due(&mut self, due: TimeWindow) {
         self.due = due;
         self.fixed_due_ms = None;
+    }
+
+    /// Ends its delay, unless it is due already.
+    pub(super) fn make_due_by(&mut self, now: TimeWindow) {
+        self.set_due(self.due.earlier(now));
     }
 
     pub(super) fn is_suspect(&self) -> bool {
@@ -443,6 +458,7 @@ impl ModelJob {
     pub(super) fn reset_for_requeue(&mut self) {
         self.result = None;
         self.progress = None;
+        self.doubt.stop_ending();
         self.reset_attempts();
     }
 
@@ -473,6 +489,7 @@ impl ModelJob {
         let is_running = observed.state == JobState::Running;
         self.check_attempts(observed, is_running)?;
         self.check_marks(&observed.marks)?;
+        self.check_date(observed.kept_until_ms)?;
         self.check_result_and_progress(observed, is_running)?;
         if is_running && let Some(active) = self.active_lease() {
             self.check_running_attempt(observed, active, runner)?;
@@ -551,6 +568,26 @@ impl ModelJob {
         ensure!(
             actual == expected,
             "the marks are {observed}; expected started, requeued, conflicts: {expected:?}"
+        );
+        ensure!(
+            CommitDoubt::of(observed) == self.doubt,
+            "the marks are {observed}, expected {:?}",
+            self.doubt
+        );
+        Ok(())
+    }
+
+    /// Checks until when a finished job is kept.
+    fn check_date(&self, observed_ms: Option<u64>) -> Result<()> {
+        let expected = self.finished().and_then(|finished| finished.record_expiry);
+        let is_right = match (expected, observed_ms) {
+            (Some(window), Some(ms)) => window.contains(ms),
+            (expected, observed) => expected.is_none() && observed.is_none(),
+        };
+
+        ensure!(
+            is_right,
+            "it is kept until {observed_ms:?}, expected {expected:?}"
         );
         Ok(())
     }

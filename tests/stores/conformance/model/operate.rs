@@ -97,6 +97,15 @@ impl StoreModel {
                 JobChangeOutcome::Done
             }
             JobPhase::Finished(finished) => JobChangeOutcome::Conflict(finished.state),
+            JobPhase::Waiting if job.doubt.is_unconfirmed => {
+                if !job.doubt.is_cancelling {
+                    job.history.cancelling(job.attempt, now);
+                }
+                job.doubt.is_cancelling = true;
+                job.make_due_by(now);
+                self.coverage.add(StoreRule::CancelWaitsForReceipt);
+                JobChangeOutcome::Asked
+            }
             JobPhase::Waiting => {
                 job.history.cancelled(job.attempt, now);
                 self.finish(key, JobState::Cancelled, retention, None, now);

@@ -1,7 +1,6 @@
 //! The operations of a run, and the store's replies.
 
-use crate::fixture::CRASHED;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
@@ -11,14 +10,14 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
     AttemptLog, ClaimReply, ClaimRequest, ClaimedJob, DeleteBatchOutcome, EnqueueReply,
     HeartbeatReply, JobAmendment, JobChange, JobChangeOutcome, JobKeyAssignment, JobListQuery,
-    JobRef, JobRestoreOutcome, Lane, ListedLease, LogWrite, PruneProgress, PurgeProgress,
-    ReclaimCounts, Retention, RetentionInForce, ScheduleChange, ScheduleChangeOutcome, SessionId,
-    SettleReply, Settlement, Store, StoreError, StoredSchedule,
+    JobRef, JobRestoreOutcome, KindRetention, Lane, ListedLease, LogWrite, LostRunner,
+    PruneProgress, PurgeProgress, ReclaimCounts, Retention, RetentionInForce, ScheduleChange,
+    ScheduleChangeOutcome, SessionId, SettleReply, Settlement, Store, StoreError, StoredSchedule,
 };
 
 use super::generate::{KINDS, MIXED};
 use super::state::{JobKey, key_of_job};
-use crate::fixture::{info, leases, list_all, name};
+use crate::fixture::{info, leases, list_all, name, pass};
 
 /// Most calls that one purge or prune of a small store takes.
 const CALLS_MAX: usize = 50;
@@ -33,7 +32,7 @@ pub(super) enum StoreOp {
     WriteLogs(Vec<LogWrite>),
     Heartbeat(SessionId),
     EndSession(SessionId),
-    Reclaim(Vec<ListedLease>, Retention),
+    Reclaim(Vec<ListedLease>, Retention, LostRunner),
     Offer(Vec<ClaimedJob>),
     Cancel(Vec<JobRef>, Retention),
     Reschedule(JobRef, DueTime),
@@ -47,8 +46,8 @@ pub(super) enum StoreOp {
     Resume(Name),
     /// Repeated until the store has no more, or only running jobs.
     Purge(Name),
-    /// Repeated until nothing more is removed.
-    Prune,
+    /// With the retention in force for the kinds that the runner serves. Repeated until nothing more is removed.
+    Prune(BTreeMap<Name, KindRetention>),
     Find(Option<Name>, JobId),
     List(JobListQuery),
     Logs(JobRef),
@@ -108,7 +107,7 @@ impl StoreOp {
                 | Self::EndSession(_)
                 | Self::Reclaim(..)
                 | Self::Offer(_)
-                | Self::Prune
+                | Self::Prune(_)
         )
     }
 }
@@ -174,8 +173,8 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
             store.end_session(session).await?;
             StoreReply::Nothing
         }
-        StoreOp::Reclaim(leases, dead) => {
-            StoreReply::Reclaimed(store.reclaim(leases, None, *dead, CRASHED).await?)
+        StoreOp::Reclaim(leases, dead, lost) => {
+            StoreReply::Reclaimed(store.reclaim(leases, None, *dead, lost).await?)
         }
         StoreOp::Offer(jobs) => {
             let offered = store.offer(jobs).await?;
@@ -211,7 +210,7 @@ async fn call_store(store: &dyn Store, op: &StoreOp) -> Result<StoreReply, Store
             StoreReply::Nothing
         }
         StoreOp::Purge(queue) => purge(store, queue).await?,
-        StoreOp::Prune => StoreReply::Pruned(prune(store).await?),
+        StoreOp::Prune(by_kind) => StoreReply::Pruned(prune(store, by_kind.clone()).await?),
 
         StoreOp::Find(queue, id) => StoreReply::Views(store.find(queue.as_ref(), id).await?),
         StoreOp::List(query) => list(store, query).await?,
@@ -263,12 +262,19 @@ pub(super) fn all_lanes() -> BTreeSet<Lane> {
     lanes
 }
 
-async fn prune(store: &dyn Store) -> Result<PruneProgress, StoreError> {
+async fn prune(
+    store: &dyn Store,
+    by_kind: BTreeMap<Name, KindRetention>,
+) -> Result<PruneProgress, StoreError> {
+    // A job gets no new date in the millisecond of its end.
+    pass(store, 1).await;
+
+    let in_force = RetentionInForce::new(move |lane| by_kind.get(&lane.kind).copied());
     let mut total = PruneProgress::default();
     let mut idle_calls = 0;
 
     for _ in 0..CALLS_MAX {
-        let pruned = store.prune(&RetentionInForce::default()).await?;
+        let pruned = store.prune(&in_force).await?;
         total.jobs += pruned.jobs;
         total.ids += pruned.ids;
 

@@ -1,5 +1,7 @@
 //! The model's retention: how long finished jobs and their ids are kept (rule 14).
 
+mod prune;
+
 use std::collections::{BTreeSet, HashSet};
 
 use anyhow::{Context, Result, ensure};
@@ -55,6 +57,7 @@ impl StoreModel {
 
         job.holds_key = state == JobState::Dead && job.dead_keeps_key && job.has_ordering_key();
         job.is_member = false;
+        job.doubt.stop_ending();
         job.pending_byte_limit = retention.bytes;
         self.leave_batches(&before, Some(state), now);
 
@@ -131,7 +134,7 @@ impl StoreModel {
                     }
                 }
             }
-            StoreOp::Reclaim(leases, _) => {
+            StoreOp::Reclaim(leases, ..) => {
                 for listed in leases {
                     watch(&listed.lane, &[JobState::Dead, JobState::Cancelled]);
                 }
@@ -143,7 +146,7 @@ impl StoreModel {
                     }
                 }
             }
-            StoreOp::Prune => {
+            StoreOp::Prune(_) => {
                 for lane in &self.lanes {
                     watch(lane, &FINAL_STATES);
                 }
@@ -289,60 +292,6 @@ impl StoreModel {
         }
 
         Ok(gone.iter().map(|entry| entry.key.clone()).collect())
-    }
-
-    /// Checks that everything expired is gone, and nothing else.
-    pub(super) fn prune(
-        &mut self,
-        observed: &StepObservation,
-        pruned: u64,
-        now: TimeWindow,
-    ) -> Result<()> {
-        let mut all_gone = Vec::new();
-        for ((lane, state), remaining) in &observed.indexes {
-            for IndexEntry { key, job, finished } in self.finished_index(lane, *state) {
-                let stays = remaining.contains(key);
-                match finished.record_expiry {
-                    _ if self.is_spared(job) => {
-                        ensure!(stays, "{key:?} is gone, although jobs wait for it")
-                    }
-                    Some(record_expiry) if record_expiry.hi <= now.lo => {
-                        ensure!(
-                            !stays,
-                            "{key:?} stays, although its time was over at {record_expiry:?}"
-                        );
-                    }
-                    Some(record_expiry) if record_expiry.lo <= now.hi => {}
-                    record_expiry => ensure!(
-                        stays,
-                        "{key:?} is gone, although it may stay until {record_expiry:?}"
-                    ),
-                }
-
-                if !stays {
-                    all_gone.push(key.clone());
-                }
-            }
-        }
-
-        ensure!(
-            pruned == all_gone.len() as u64,
-            "the store reports {pruned} pruned jobs, but {} are gone",
-            all_gone.len()
-        );
-
-        for key in all_gone {
-            let finished = self.jobs[&key].finished();
-            if finished.is_some_and(|finished| finished.state == JobState::Dead) {
-                self.count_dropped(&key.0);
-            }
-            self.drop_finished(&key, now);
-        }
-        self.retained_ids.retain(|_, old| {
-            old.maybe_gone |= old.id_expiry.lo <= now.hi;
-            old.id_expiry.hi > now.lo
-        });
-        Ok(())
     }
 }
 

@@ -1,17 +1,15 @@
-//! The model's settle, logs and reclaim: what a lease allows, and what becomes of the job.
+//! The model's settle and logs: what a lease allows, and what becomes of the job.
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, ensure};
-use hourhand_core::job::{CRASHES_MAX, JobState};
+use anyhow::{Result, ensure};
+use hourhand_core::job::JobState;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{
-    AttemptDetails, ListedLease, LogWrite, RecallAction, ReclaimCounts, Retention, SettleReply,
-    Settlement,
-};
+use hourhand_store::{AttemptDetails, LogWrite, SettleReply, Settlement};
 
 use super::coverage::StoreRule;
 use super::effects::effects_to_commit;
+use super::job::doubt::CommitDoubt;
 use super::job::{ActiveLease, ModelJob, ReportedProgress, owner_of};
 use super::state::{JobKey, StoreModel};
 use super::window::TimeWindow;
@@ -143,16 +141,22 @@ impl StoreModel {
         commit: &CommitResult,
         now: TimeWindow,
     ) {
+        let job = &self.jobs[key];
+        let active = job
+            .active_lease()
+            .cloned()
+            .expect("a settled job has a lease");
+        let is_cancelled = job.is_being_cancelled();
+
         let totals = self.totals.entry(key.0.clone()).or_default();
         match outcome {
             Outcome::Completed { .. } => totals.completed += 1,
+            // Its last attempt is counted already.
+            Outcome::Dead { .. } if job.doubt.is_dying => {}
             Outcome::Retry { .. } | Outcome::Dead { .. } => totals.failed += 1,
             _ => {}
         }
 
-        let Some(active) = self.jobs.get(key).and_then(ModelJob::active_lease).cloned() else {
-            return;
-        };
         self.end_lease(key, settlement.run.is_some(), now);
         let Some(job) = self.jobs.get_mut(key) else {
             return;
@@ -170,6 +174,11 @@ impl StoreModel {
             _ => 0,
         };
 
+        job.doubt.apply(&settlement.marks);
+        if matches!(outcome, Outcome::Completed { .. } | Outcome::Step { .. }) {
+            job.doubt = CommitDoubt::default();
+        }
+
         let attempts_made = active.attempt - u32::from(settlement.run.is_none());
         job.attempt = match final_state(outcome) {
             Some(JobState::Cancelled) => attempts_made,
@@ -178,7 +187,10 @@ impl StoreModel {
         record_history(job, settlement, outcome, commit, now);
 
         let mut end = final_state(outcome);
-        if end.is_none() && active.recall == Some(RecallAction::Cancel) {
+        if end.is_none() && is_cancelled && job.doubt.is_unconfirmed {
+            job.doubt.is_cancelling = true;
+            self.coverage.add(StoreRule::SettleWaitsForReceipt);
+        } else if end.is_none() && is_cancelled {
             job.attempt = attempts_made;
             job.history.cancelled(attempts_made, now);
             end = Some(JobState::Cancelled);
@@ -222,73 +234,6 @@ impl StoreModel {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn reclaim(
-        &mut self,
-        leases: &[ListedLease],
-        retention: Retention,
-        reply: &ReclaimCounts,
-        now: TimeWindow,
-    ) -> Result<()> {
-        let mut expected = ReclaimCounts::default();
-        for listed in leases {
-            match self.key_by_lease(&listed.lease) {
-                Some(key) => self
-                    .reclaim_one(&key, retention, &mut expected, now)
-                    .context("the leased job has no lease")?,
-                None => expected.stale += 1,
-            }
-        }
-
-        ensure!(*reply == expected, "{reply:?}, expected {expected:?}");
-        Ok(())
-    }
-
-    fn reclaim_one(
-        &mut self,
-        key: &JobKey,
-        retention: Retention,
-        count: &mut ReclaimCounts,
-        now: TimeWindow,
-    ) -> Option<()> {
-        let active = self.jobs.get(key)?.active_lease()?.clone();
-        let runner = self.runner_of(&active.lease.session);
-        let started = self.jobs.get(key)?.is_running(now);
-        self.end_lease(key, started, now);
-
-        let job = self.jobs.get_mut(key)?;
-        job.last_settled = None;
-        job.max_attempts = Some(active.max_attempts);
-        job.conflicts = 0;
-
-        if started {
-            job.attempt = active.attempt;
-            job.has_run = true;
-            job.crashes += 1;
-            job.history.reclaimed(active.attempt, runner, now);
-
-            let owner = owner_of(&active.lease);
-            job.progress.take_if(|progress| progress.owner != owner);
-        }
-
-        let attempt = job.attempt;
-        if active.recall == Some(RecallAction::Cancel) {
-            job.history.cancelled(attempt, now);
-            self.finish(key, JobState::Cancelled, Retention::FINISHED, None, now);
-            count.cancelled += 1;
-        } else if started && (job.crashes >= CRASHES_MAX || attempt >= active.max_attempts) {
-            job.history.died_of_crash(attempt, now);
-            self.finish(key, JobState::Dead, retention, None, now);
-            count.dead += 1;
-        } else {
-            count.ready += 1;
-        }
-
-        if started {
-            self.totals.entry(key.0.clone()).or_default().failed += 1;
-        }
-        Some(())
     }
 }
 
@@ -349,6 +294,14 @@ fn schedule_next_attempt(
             job.set_due(ended.plus(*delay_ms));
         }
         _ => job.attempt = attempts_after_refund,
+    }
+
+    if job.doubt.is_dying {
+        // The look for its receipt has the number of its last attempt.
+        job.attempt = active.attempt - 1;
+    }
+    if job.doubt.is_ending() && job.conflicts == 0 {
+        job.make_due_by(now);
     }
 
     // After the first conflict the job is ready at once. Then it waits, longer each time.

@@ -261,8 +261,8 @@ impl StoreModel {
                 self.sessions.remove(session);
                 Ok(())
             }
-            (StoreOp::Reclaim(leases, dead), StoreReply::Reclaimed(reply)) => {
-                self.reclaim(leases, *dead, reply, now)
+            (StoreOp::Reclaim(leases, dead, lost), StoreReply::Reclaimed(reply)) => {
+                self.reclaim(leases, *dead, lost, reply, now)
             }
             (StoreOp::Offer(jobs), StoreReply::Offered(replies, leases)) => {
                 self.offer(jobs, replies, leases, now)
@@ -288,7 +288,9 @@ impl StoreModel {
             (StoreOp::Purge(queue), StoreReply::Purged(purged, more)) => {
                 self.purge(queue, *purged, *more, now)
             }
-            (StoreOp::Prune, StoreReply::Pruned(pruned)) => self.prune(observed, pruned.jobs, now),
+            (StoreOp::Prune(by_kind), StoreReply::Pruned(pruned)) => {
+                self.prune(by_kind, observed, pruned.jobs, now)
+            }
 
             (StoreOp::Find(queue, id), StoreReply::Views(views)) => {
                 self.check_found(queue.as_ref(), id, views, read_window)
@@ -434,7 +436,7 @@ impl StoreModel {
                     keys.extend(self.key_by_record(settlement.lease.record));
                 }
             }
-            (StoreOp::Reclaim(leases, _), _) => {
+            (StoreOp::Reclaim(leases, ..), _) => {
                 for listed in leases {
                     keys.extend(self.key_by_record(listed.lease.record));
                 }

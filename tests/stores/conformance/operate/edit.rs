@@ -585,16 +585,18 @@ pub async fn each_change_and_each_failure_leaves_its_mark<B: Fixture>(fixture: B
     assert!(starts_us[0] > debounced_us && starts_us[0] == starts_us[1]);
 
     let claimed = runner.claim_one("a").await;
-    runner
-        .settle(&claimed, Outcome::Snoozed { delay_ms: 0 })
-        .await;
+    let mut snooze = settlement(&claimed, Outcome::Snoozed { delay_ms: 0 });
+    snooze.marks.set(Mark::FailedStep, 7_u64);
+    runner.settle_all(&[snooze]).await;
     assert_eq!(mark(Mark::RetryingSince).await, 0);
+    assert_eq!(mark(Mark::FailedStep).await, 7);
 
     pass(store, 5).await;
     runner.claim_one("a").await;
     reclaim_all(store).await;
     assert!(mark(Mark::RetryingSince).await > starts_us[0]);
     assert_eq!(mark(Mark::AttemptStartedAt).await, 0);
+    assert_eq!(mark(Mark::FailedStep).await, 0);
     assert_eq!(
         mark(Mark::AttemptEndedAt).await,
         mark(Mark::RetryingSince).await

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use hourhand_core::job::{ConcurrencyKey, IdReservation, NewJob, id_until};
 
+use super::is_debounce;
 use crate::model::coverage::StoreRule;
 use crate::model::job::ModelJob;
 use crate::model::ops::StoreOp;
@@ -37,6 +38,11 @@ impl StoreModel {
             } else {
                 StoreRule::ExpiryFreesId
             });
+            return true;
+        }
+
+        if is_debounce(new_job) && old.is_waiting() && old.doubt.is_ending() {
+            self.coverage.add(StoreRule::EndingJobFreesId);
             return true;
         }
 

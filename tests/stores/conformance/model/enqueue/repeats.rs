@@ -2,7 +2,6 @@
 
 use hourhand_core::job::{AGE_MS_MAX, JobState, NewJob};
 use hourhand_store::EnqueueDisposition::{self, Conflict, Created, Kept};
-use hourhand_store::RecallAction;
 
 use crate::model::state::{JobKey, StoreModel};
 
@@ -17,9 +16,8 @@ impl StoreModel {
         let (holder, is_abandoned, gives_way) = match self.jobs.get(key) {
             Some(job) => {
                 let state = job.finished().map(|finished| finished.state);
-                let recall = job.active_lease().and_then(|active| active.recall);
                 let is_abandoned = matches!(state, Some(JobState::Dead | JobState::Cancelled))
-                    || recall == Some(RecallAction::Cancel);
+                    || job.is_being_cancelled();
                 let gives_way =
                     state == Some(JobState::Cancelled) && !job.has_run && !job.is_superseded;
                 (&job.job, is_abandoned, gives_way)

@@ -105,7 +105,7 @@ pub(super) fn next_op(
             random_retention(random),
         ),
         78 if random.once_in(3) => StoreOp::PassTime(IDLE_BATCH_RETENTION_MS + FAR_MS / 2),
-        78 => StoreOp::Prune,
+        78 => super::random_prune(random),
         _ => return None,
     })
 }
@@ -139,9 +139,13 @@ fn clear_keys(
 ) -> Option<StoreOp> {
     let in_use = matching_jobs(model, |job| job.is_keyed && job.finished().is_none());
     let holders = matching_jobs(model, ModelJob::is_dead_holder);
+    // Only a runner would end these.
+    let cancelling = matching_jobs(model, |job| job.is_waiting() && job.doubt.is_cancelling);
     actors.clears_keys = !in_use.is_empty() || !holders.is_empty();
 
-    let op = if model
+    let op = if !cancelling.is_empty() {
+        StoreOp::Delete(cancelling)
+    } else if model
         .jobs
         .values()
         .any(|job| job.is_keyed && job.is_waiting())

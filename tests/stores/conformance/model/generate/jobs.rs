@@ -149,6 +149,7 @@ pub(super) fn random_settle(
         };
 
         let mut settlement = random_settlement(random, model, actors, listed, now_ms);
+        super::doubt::add_doubt(random, model, &mut settlement);
         settlement.retention = limits;
         if actors.uses_all_features && limits != KEEP {
             // The store may apply a limit before or after a new job waits behind a dead letter.
@@ -210,7 +211,7 @@ pub(super) fn settle_in_wrong_lane(
     now_ms: u64,
 ) -> StoreOp {
     let StoreOp::Settle(mut settlements) = random_settle(random, model, actors, now_ms) else {
-        return StoreOp::Prune;
+        return super::random_prune(random);
     };
     let Some(listed) = model.leases().pop() else {
         return StoreOp::Settle(Vec::new());

@@ -29,7 +29,7 @@ impl ModelJob {
 
     /// Such a job keeps its id after it has expired.
     pub(crate) fn may_have_written(&self) -> bool {
-        self.history.has_steps || self.crashes > 0
+        self.history.has_steps || self.crashes > 0 || self.doubt.is_unconfirmed
     }
 
     /// `expires_in` no longer applies after a start, a requeue, or a reschedule beyond it. A deadline always applies.
