@@ -161,11 +161,13 @@ local function examine_lease(lane, rid, seen)
 end
 
 -- Whether a newer job may have this job's id (includes/ids.lua). It may if the job has ended, even if it came back since, and
--- after its expiry or the start of a batch's last job.
+-- after its expiry or the start of a batch's last job. So it may while the job waits for its receipt, which can have a step.
 -- A resent outbox row can take an id too, and an event can take one with `@`.
 local function may_have_lost_id(job)
   local meta = meta_in(job.options)
-  return DONE[job.letter] or job.past.marks.requeued_us or job.past.marks.may_be_requeued
+  local marks = job.past.marks
+  return DONE[job.letter] or marks.requeued_us or marks.may_be_requeued
+    or marks.cancelling or marks.dying or meta_value(meta, 'hourhand.stepped_us')
     or meta_value(meta, 'hourhand.id_until') == 'started' or meta_value(meta, 'hourhand.after_batch')
     or meta_value(meta, 'hourhand.deadline') or meta_value(meta, 'hourhand.expires_in')
     or meta_value(meta, 'hourhand.outbox_row') or string.find(job.id, '@', 1, true)

@@ -464,19 +464,22 @@ fn quarantine_job(
 }
 
 /// Whether a newer job may have taken over this job's id (see `ids`). That is possible once the job has ended, even if
-/// it was requeued since.
+/// it was requeued since. A job that only waits for the look at its receipt counts as ended.
 fn may_have_lost_id(job: &JobRow) -> bool {
     let Some(past) = &job.past else { return false };
-    !past.is_unfinished() || past.marks.has(Mark::RequeuedAt) || past.marks.has(Mark::MayBeRequeued)
+    !past.is_unfinished()
+        || past.marks.is_ending()
+        || past.marks.has(Mark::RequeuedAt)
+        || past.marks.has(Mark::MayBeRequeued)
 }
 
 /// Whether the job can free its id before its end: it can expire, its `id_until` is `started`, or it is the follow-up job of a batch.
-/// A resent outbox row can take an id too, and an event can take one with `@`.
+/// A resent outbox row can take an id too, and an event can take one with `@`. A workflow may have gone on from its receipt.
 fn may_free_id_early(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
     let sql = r#"SELECT 1 FROM jobs WHERE record = ?1
         AND (instr(meta, '"hourhand.id_until","started"') > 0 OR instr(meta, '"hourhand.after_batch"') > 0
           OR instr(meta, '"hourhand.deadline"') > 0 OR instr(meta, '"hourhand.expires_in"') > 0
-          OR instr(meta, '"hourhand.outbox_row"') > 0 OR instr(id, '@') > 0)"#;
+          OR instr(meta, '"hourhand.outbox_row"') > 0 OR instr(meta, '"hourhand.stepped_us"') > 0 OR instr(id, '@') > 0)"#;
     tx.exists(sql, [job.record])
 }
 
