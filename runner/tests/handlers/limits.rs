@@ -315,7 +315,7 @@ fn a_denied_growth_explains_a_failure_but_is_none_by_itself() {
         assert_failed(
             &run(&caught, &limits(60_000)).await,
             FailureReason::Memory,
-            "memory limit 128 MiB (`memory` in the manifest): MemoryError",
+            "memory limit 128 MiB (`memory` in the manifest, up to `[ceiling] memory` in hourhand.toml): MemoryError",
         );
         body.extend(ok(0, 0));
         assert_eq!(

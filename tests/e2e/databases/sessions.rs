@@ -287,7 +287,7 @@ fn session_statements_behind_a_pooler_are_rejected_before_the_script_starts() {
     site.put_with(
         "sets",
         "autocommit",
-        "delete from orders; set search_path to staging; delete from imports",
+        "delete from orders;\nset search_path to staging;\ndelete from imports",
     );
     site.put_with(
         "plain",
@@ -295,7 +295,7 @@ fn session_statements_behind_a_pooler_are_rejected_before_the_script_starts() {
         "delete from orders where id = 7; vacuum orders",
     );
     let _runner = site.here.runner(&[]);
-    assert!(failure(&site.job("sets", "")).contains("SET needs one session"));
+    assert!(failure(&site.job("sets", "")).contains("sets.sql:2: SET needs one session"));
     assert_eq!(result(&site.job("plain", "")), json!({"changed": 1}));
     assert_eq!(site.db.sql("select id from orders"), "8");
 }

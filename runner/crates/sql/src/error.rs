@@ -68,6 +68,9 @@ pub enum SqlDriverError {
     /// The driver does not send this statement or parameter.
     #[error("{0}")]
     Invalid(String),
+    /// A file is refused before its first statement runs, because of the statement at `index`.
+    #[error("{reason}")]
+    InvalidInFile { index: usize, reason: String },
     /// The statement would change a value or choose other rows than its author means. The message has what to write instead.
     #[error("{0}")]
     WrongValue(String),
@@ -94,6 +97,9 @@ pub enum SqlCallError {
     /// The statement is not allowed here. The message has what was expected, and what was found.
     #[error("{0}")]
     Invalid(String),
+    /// A file is refused before its first statement runs, because of the statement at `index`.
+    #[error("{reason}")]
+    InvalidInFile { index: usize, reason: String },
     /// The attempt cannot go on, and the handler must be stopped. The [`SqlExecutor`](crate::SqlExecutor) has the reason.
     #[error("the database has ended the attempt")]
     AttemptEnded,

@@ -82,6 +82,10 @@ impl StatementError {
         Self::ForHandler(SqlDriverError::Invalid(reason))
     }
 
+    pub(crate) fn invalid_in_file(index: usize, reason: String) -> Self {
+        Self::ForHandler(SqlDriverError::InvalidInFile { index, reason })
+    }
+
     /// Separates the errors that end the attempt from those of the statement itself. Reports an
     /// outage to `database`.
     pub(crate) fn classify(database: &Arc<Database>, error: SqlDriverError) -> Self {
@@ -102,7 +106,10 @@ impl StatementError {
             SqlDriverError::WrongValue(reason) => {
                 DatabaseAttemptVerdict::permanent(database, &reason)
             }
-            SqlDriverError::Failed(_) | SqlDriverError::Limit(_) | SqlDriverError::Invalid(_) => {
+            SqlDriverError::Failed(_)
+            | SqlDriverError::Limit(_)
+            | SqlDriverError::Invalid(_)
+            | SqlDriverError::InvalidInFile { .. } => {
                 return Self::ForHandler(error);
             }
         };

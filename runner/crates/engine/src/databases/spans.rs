@@ -50,7 +50,9 @@ impl SqlExecutor for TracedSqlExecutor {
         let error = match &result {
             Ok(_) | Err(SqlCallError::Failed(_)) => status.clone(),
             Err(SqlCallError::Limit(_)) => Some("limit".to_owned()),
-            Err(SqlCallError::Invalid(_)) => Some("invalid".to_owned()),
+            Err(SqlCallError::Invalid(_) | SqlCallError::InvalidInFile { .. }) => {
+                Some("invalid".to_owned())
+            }
             Err(SqlCallError::AttemptEnded) => Some("aborted".to_owned()),
         };
 

@@ -102,8 +102,12 @@ pub(super) async fn run(
             Ok(rows) => rows,
             Err(StatementError::Trap(trap)) => return Err(trap),
             Err(error) => {
-                let message = message_with_names(&error, parsed, dialect);
-                return retry(format!("{}:{}: {message}", file(guest), parsed.line));
+                let cause = match error {
+                    StatementError::InvalidInFile { index, .. } => &parsed_statements[index],
+                    _ => parsed,
+                };
+                let message = message_with_names(&error, cause, dialect);
+                return retry(format!("{}:{}: {message}", file(guest), cause.line));
             }
         };
         changed = changed.saturating_add(last_rows.changed);

@@ -119,7 +119,7 @@ impl JobMemoryLimiter {
             );
         }
         format!(
-            "{} (`memory` in the manifest)",
+            "{} (`memory` in the manifest, up to `[ceiling] memory` in hourhand.toml)",
             exact_size(self.holder.limit())
         )
     }

@@ -77,22 +77,25 @@ fn check_fit_for_trial(
     dialect: SqlDialect,
     access: DatabaseAccess,
 ) -> Result<(), StatementError> {
-    let is_unfit = |statement: &&Statement<'_>| {
+    let is_unfit = |statement: &Statement<'_>| {
         access == DatabaseAccess::Autocommit && !statement.is_same_in_trial(dialect)
             || dialect == SqlDialect::Postgres && statement.has_word(dialect, "setval")
     };
-    let Some(unfit) = statements.iter().find(is_unfit) else {
+    let Some(index) = statements.iter().position(is_unfit) else {
         return Ok(());
     };
 
+    let unfit = statements[index];
     let keyword = if unfit.has_word(dialect, "setval") {
         "SETVAL".to_owned()
     } else {
         unfit.first_keyword(dialect)
     };
-    Err(StatementError::invalid(format!(
-        "{keyword}: {NO_TRIAL_ADVICE}"
-    )))
+    let reason = format!("{keyword}: {NO_TRIAL_ADVICE}");
+    Err(match statements {
+        [_] => StatementError::invalid(reason),
+        _ => StatementError::invalid_in_file(index, reason),
+    })
 }
 
 /// Whether a statement of MySQL may read a variable, which may hold the parameter of an earlier statement.
@@ -287,20 +290,24 @@ impl DatabaseAttempt {
             );
         }
 
-        let session_keyword = file.windows(2).find_map(|pair| {
-            pair[0]
-                .session_write_keyword(dialect)
-                .or(pair[1].session_read_function(dialect))
+        let session_keyword = file.windows(2).enumerate().find_map(|(index, pair)| {
+            match pair[0].session_write_keyword(dialect) {
+                Some(keyword) => Some((index, keyword)),
+                None => Some((index + 1, pair[1].session_read_function(dialect)?)),
+            }
         });
-        if let Some(keyword) = session_keyword
+        if let Some((index, keyword)) = session_keyword
             && database.is_pooled() == Some(true)
         {
-            return Err(StatementError::invalid(format!(
-                "{} needs one session for several statements, and a pooler gives each transaction another: grant \
+            return Err(StatementError::invalid_in_file(
+                index,
+                format!(
+                    "{} needs one session for several statements, and a pooler gives each transaction another: grant \
                  \"write\", or give this handler a URL without the pooler. If the proxy keeps sessions, add pgbouncer=false to \
                  the URL",
-                keyword.to_uppercase()
-            )));
+                    keyword.to_uppercase()
+                ),
+            ));
         }
         Ok(())
     }
@@ -491,6 +498,9 @@ impl DatabaseAttempt {
         let error = match error {
             SqlDriverError::Failed(error) => error,
             SqlDriverError::Limit(message) => return SqlCallError::Limit(message),
+            SqlDriverError::InvalidInFile { index, reason } => {
+                return SqlCallError::InvalidInFile { index, reason };
+            }
             other => return SqlCallError::Invalid(other.to_string()),
         };
 

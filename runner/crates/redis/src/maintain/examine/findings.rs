@@ -356,6 +356,15 @@ fn check_free_memory(server: &RedisServerInfo, findings: &mut FindingCollector<'
             "it has reached its memory limit (maxmemory {total_mib} MiB): new jobs are refused"
         );
         findings.error("memory", message, fix);
+    } else if server.eviction_policy().starts_with("volatile") {
+        let message = format!(
+            "{free_mib} MiB are left of {total_mib} MiB (maxmemory): it takes new jobs as long as it can evict keys with a TTL"
+        );
+        let fix = format!(
+            "move caches into another Redis, or {}",
+            server.advice_to_raise("maxmemory")
+        );
+        findings.warning("memory", message, fix);
     } else {
         let message = format!(
             "{free_mib} MiB are left of {total_mib} MiB (maxmemory): without memory new jobs are refused"
@@ -401,6 +410,10 @@ mod tests {
 
     /// The findings about a server that differs from the good one by these lines.
     fn findings_with(info: &[&str], settings: &[&str]) -> Vec<(&'static str, &'static str)> {
+        severities_and_checks(&server_with(info, settings))
+    }
+
+    fn server_with(info: &[&str], settings: &[&str]) -> RedisServerInfo {
         let mut info_text = INFO.to_owned();
         for change in info.iter().filter(|change| !change.is_empty()) {
             info_text.push_str(change);
@@ -414,10 +427,10 @@ mod tests {
         let pairs = pairs
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
-        severities_and_checks(&RedisServerInfo::from_replies(
+        RedisServerInfo::from_replies(
             RestrictedCommandReply::Available(info_text),
             RestrictedCommandReply::Available(pairs),
-        ))
+        )
     }
 
     fn severities_and_checks(server: &RedisServerInfo) -> Vec<(&'static str, &'static str)> {
@@ -442,6 +455,25 @@ mod tests {
     fn a_sound_server_has_no_findings() {
         assert_eq!(findings_with(&[], &[]), []);
         assert_eq!(findings_with(&["maxmemory:0"], &["appendfsync always"]), []);
+    }
+
+    #[test]
+    fn a_full_cache_is_not_blamed_on_finished_jobs() {
+        let server = server_with(
+            &["maxmemory_policy:volatile-lru", "used_memory:100000001"],
+            &[],
+        );
+        let findings = check_server(&server, "there", 1, false, false);
+        let memory = findings
+            .iter()
+            .find(|finding| finding.check == "memory")
+            .unwrap();
+
+        assert!(memory.message.contains("it takes new jobs"), "{memory:?}");
+        assert!(
+            memory.fix.as_ref().unwrap().starts_with("move caches"),
+            "{memory:?}"
+        );
     }
 
     #[test]

@@ -53,6 +53,9 @@ pub(crate) enum StatementError {
     Limit(String),
     #[error("{0}")]
     Invalid(String),
+    /// Because of another statement of a file.
+    #[error("{reason}")]
+    InvalidInFile { index: usize, reason: String },
     /// This attempt has no database, or its journal has no answer.
     #[error("{0}")]
     Unavailable(String),
@@ -69,6 +72,7 @@ impl From<SqlCallError> for StatementError {
             SqlCallError::Failed(error) => Self::Failed(error),
             SqlCallError::Limit(reason) => Self::Limit(reason),
             SqlCallError::Invalid(reason) => Self::Invalid(reason),
+            SqlCallError::InvalidInFile { index, reason } => Self::InvalidInFile { index, reason },
             SqlCallError::AttemptEnded => Self::Trap(error.into()),
         }
     }
@@ -103,7 +107,9 @@ async fn run_for_guest(
         StatementError::Trap(trap) => return Err(trap),
         StatementError::Denied(reason) => wit::Error::Refused(Refusal::Denied(reason)),
         StatementError::Limit(reason) => wit::Error::Refused(Refusal::Limit(reason)),
-        StatementError::Invalid(reason) => wit::Error::Refused(Refusal::Invalid(reason)),
+        StatementError::Invalid(reason) | StatementError::InvalidInFile { reason, .. } => {
+            wit::Error::Refused(Refusal::Invalid(reason))
+        }
         StatementError::Unavailable(reason) => wit::Error::Refused(Refusal::Unavailable(reason)),
         StatementError::Failed(error) => wit::Error::Failed(wit::DbError {
             sqlstate: error.sqlstate,

@@ -213,7 +213,9 @@ impl RecordedSqlResult {
                 constraint,
             },
             Err(SqlCallError::Limit(reason)) => Self::Limit(reason),
-            Err(SqlCallError::Invalid(reason)) => Self::Invalid(reason),
+            Err(SqlCallError::Invalid(reason) | SqlCallError::InvalidInFile { reason, .. }) => {
+                Self::Invalid(reason)
+            }
             Err(SqlCallError::AttemptEnded) => Self::Ends,
         }
     }
