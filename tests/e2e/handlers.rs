@@ -4,6 +4,7 @@ mod async_rust;
 pub(crate) mod canaries;
 pub(crate) mod canary_counts;
 mod canary_modules;
+mod changed_kinds;
 mod compile_order;
 mod deploy_command;
 mod deploy_fleet;

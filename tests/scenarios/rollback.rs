@@ -350,21 +350,21 @@ fn waits_for_damaged_file(here: &Hourhand, is_expected: bool) {
 }
 
 #[test]
-fn a_rolled_back_module_that_serves_with_another_manifest_gets_a_warning() {
+fn a_rolled_back_module_serves_with_another_manifest_only_after_an_unpin() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let runner = here.runner(&[]);
     serves_good_and_then_bad(&here);
     here.ok(&["handler", "rollback", "echo"]);
     waits_for_version(&here, "good");
-    assert!(!runner.log().contains("serves echo again"));
 
-    delete_all_but(&here, "echo.wasm");
     here.manifest("echo", "# only a comment");
-    runner.logs(&format!(
-        "the module {} was rolled back, and serves echo again",
-        hash_of("bad")
-    ));
+    fs::remove_file(here.handlers().join("echo.pin")).unwrap();
+    runner.logs(&format!("version {}+", hash_of("bad")));
+    waits_for_version(&here, "good");
+
+    here.ok(&["handler", "unpin", "echo"]);
+    waits_for_version(&here, "bad");
 }
 
 #[test]

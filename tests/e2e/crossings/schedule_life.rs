@@ -103,7 +103,10 @@ fn scheduled_and_triggered_jobs_have_the_settings_of_their_schedule(on: StoreKin
             assert!(meta["hourhand.deadline"].is_string());
         }
     }
-    run(&here, &format!("cron add cli {AT} echo --limit-key l"));
+    run(
+        &here,
+        &format!("cron add cli {AT} echo --limit-key l --replace"),
+    );
     assert_eq!(
         here.job(&format!("cli@{AT}"))["meta"]["hourhand.limit_key"],
         "l"

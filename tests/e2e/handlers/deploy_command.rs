@@ -145,7 +145,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
         .contains("uploading")
     );
     run(
-        "deploy two",
+        "deploy two --yes",
         0,
         &["added: new\nchanged: kept\nREMOVED: old\nrelease 2 is current\n"],
     );
@@ -181,7 +181,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
     );
     run("handler pin kept --handlers-from store", 0, &[]);
     run(
-        "deploy two",
+        "deploy two --yes",
         0,
         &[
             "REMOVED: old\nheld by a pin: kept\n",
@@ -250,7 +250,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
         &["this machine: hook.toml: webhook.url: 127.0.0.1 is not public"],
     );
     run(
-        "deploy two",
+        "deploy two --yes",
         0,
         &[
             "manifests REMOVED: old\n",
@@ -279,7 +279,12 @@ fn a_rollback_from_a_release_is_safe_to_repeat() {
     );
     assert_eq!(here.json(&["deploy", "list"]), listed);
 
-    here.ok(&["deploy", "rollback"]);
+    // A second person reacts to the same alert.
+    let bare = here.spawn_logged(here.command(&["deploy", "rollback"]), |_| ());
+    ends(bare, 4, &["nothing was done", "add --from 4"]);
+    assert_eq!(here.json(&["deploy", "list"]), listed);
+
+    here.ok(&["deploy", "rollback", "--from", "4"]);
     assert_eq!(
         here.json(&["deploy", "list"])["items"][0]["what"],
         "rollback to release 1"

@@ -172,15 +172,21 @@ fn a_dry_run_and_a_strict_deploy_with_warnings_change_nothing() {
         ],
     );
     run(&here, "deploy one --strict", 0, &[]);
+    eventually("the schedule has its job", || {
+        here.all_jobs(&["--kind", "report"]).pop()
+    });
     let before = here.json(&["deploy", "list"]);
 
     let warnings = [
         "runner only: ",
         "no handler has the kind report",
-        "this removes handler report",
+        "this removes kind report (1 job waits)",
     ];
     assert!(run(&here, "deploy two --dry-run", 0, &warnings).contains("REMOVED: report\ndry run"));
-    assert!(run(&here, "deploy two --strict", 1, &warnings).contains("no switch was made"));
+    run(&here, "deploy two", 4, &[warnings[2], "add --yes"]);
+    assert!(
+        run(&here, "deploy two --strict --yes", 1, &warnings[..2]).contains("no switch was made")
+    );
     assert!(
         !run(
             &here,
@@ -197,10 +203,10 @@ fn a_dry_run_and_a_strict_deploy_with_warnings_change_nothing() {
     assert_eq!(here.json(&["deploy", "list"]), before);
 
     assert_eq!(
-        run(&here, "deploy two", 0, &warnings)
+        run(&here, "deploy two --yes", 0, &warnings[..2])
             .matches("warning: ")
             .count(),
-        3
+        2
     );
     run(&here, "handler pin shop --handlers-from store", 0, &[]);
     run(
@@ -256,7 +262,8 @@ fn a_terminal_asks_before_removals_and_blocks_no_other_deploy() {
         terminal.wait().expect("it ends");
         let shown = String::from_utf8_lossy(&shown);
         assert!(
-            shown.contains("lacks handler report, schedule yearly") && shown.contains(result),
+            shown.contains("removes kind report (no job waits), schedule yearly")
+                && shown.contains(result),
             "{shown}"
         );
     }
@@ -308,7 +315,7 @@ fn a_removed_schedule_that_a_directory_still_has_is_a_warning() {
     });
     run(
         &here,
-        "deploy part --beside-directories",
+        "deploy part --beside-directories --yes",
         0,
         &["warning: schedule yearly keeps firing"],
     );

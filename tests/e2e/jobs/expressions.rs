@@ -29,29 +29,9 @@ const TAKEN: &[(&str, &str, &str)] = &[
     ("0 0 8 ? * 0,6", "0 0 8 ? * 0,6", ""),
     ("0 0 8 ? * 1-7", "0 0 8 ? * 1-7", ""),
     (
-        "0 0 8 ? * 2-6",
-        "0 0 8 ? * 2-6",
-        "means TUE-SAT here, as in cron and Spring, but MON-FRI in Quartz",
-    ),
-    (
-        "0 0 8 ? * 6#3",
-        "0 0 8 ? * 6#3",
-        "SAT#3 here, as in cron and Spring, but FRI#3 in Quartz",
-    ),
-    (
-        "0 0 8 ? * 6-2",
-        "0 0 8 ? * 6-7,1-2",
-        "but FRI-SAT,SUN-MON in Quartz",
-    ),
-    (
         "0 0 8 * * */2",
         "0 0 8 * * */2",
         "Spring: write SUN,TUE,THU,SAT for the first, or SUN,MON,WED,FRI for",
-    ),
-    (
-        "0 0 8 ? * 2-6/2",
-        "0 0 8 ? * 2-6/2",
-        "TUE,THU,SAT here, as in cron and Spring, but MON,WED,FRI in Quartz",
     ),
     (
         "0 0 8 1 jan-dec/3 ?",
@@ -202,6 +182,26 @@ const REFUSED: &[(&str, &str, &str)] = &[
         "IST",
         "an abbreviation can stand for several zones, so name a city",
     ),
+    (
+        "0 0 8 ? * 2-6",
+        "UTC",
+        "means TUE-SAT here, as in cron and Spring, but MON-FRI in Quartz: write the names that you mean",
+    ),
+    (
+        "0 0 8 ? * 6#3",
+        "UTC",
+        "SAT#3 here, as in cron and Spring, but FRI#3 in Quartz: write the names that you mean",
+    ),
+    (
+        "0 0 8 ? * 6-2",
+        "UTC",
+        "but FRI-SAT,SUN-MON in Quartz: write the names that you mean",
+    ),
+    (
+        "0 0 8 ? * 2-6/2",
+        "UTC",
+        "TUE,THU,SAT here, as in cron and Spring, but MON,WED,FRI in Quartz: write the names that you mean",
+    ),
     ("@daily", "Europe/Munich", "got \"Europe/Munich\""),
     ("@daily", "Europe/Berlim", "did you mean Europe/Berlin?"),
 ];
@@ -210,7 +210,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
 fn expressions_of_other_schedulers_are_translated_or_get_their_cause_on_every_way_in() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let tables = "[filed]\ncron = '0 0 8 ? * 2'\ntz = 'India Standard Time'\nuntil = 2100-06-30\n\
+    let tables = "[filed]\ncron = '0 0 8 * * */2'\ntz = 'India Standard Time'\nuntil = 2100-06-30\n\
                   [once]\ncron = 2100-06-30T08:00:00\nuntil = 2100-06-30T09:00:00+01:00\n";
     fs::write(here.handlers().join("schedules.toml"), tables).expect("written");
     let (runner, api) = runner_with_api(&here, &[]);
@@ -249,9 +249,10 @@ fn expressions_of_other_schedulers_are_translated_or_get_their_cause_on_every_wa
         );
     }
 
-    let warnings = here.json(&["cron", "add", "s", "0 0 8 ? * 2"])["warnings"].clone();
+    let warnings =
+        here.json(&["cron", "add", "s", "0 0 8 * * */2", "--replace"])["warnings"].clone();
     assert_eq!(
-        here.json(&["cron", "next", "0 0 8 ? * 2"])["warnings"],
+        here.json(&["cron", "next", "0 0 8 * * */2"])["warnings"],
         warnings
     );
     let warning = warnings[0].as_str().expect("a warning");

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
 
 use crate::directory::entry::HandlerFilesTracker;
 use crate::directory::module_file::ModuleFileTracker;
@@ -44,6 +45,8 @@ pub(crate) struct HandlersDirTracker {
     removed: Vec<PathBuf>,
     /// The promotions of names without files. They hold again if the same module comes back, as in a deploy that deletes first.
     promotions_without_files: BTreeMap<String, PromotedVersionLoadState>,
+    /// The kinds that modules serve, and those that they have dropped while a file with unknown kinds doesn't load.
+    recent_kinds: BTreeSet<Name>,
 }
 
 impl HandlersDirTracker {
@@ -60,6 +63,7 @@ impl HandlersDirTracker {
             is_scanned: false,
             removed: Vec::new(),
             promotions_without_files: BTreeMap::new(),
+            recent_kinds: BTreeSet::new(),
         }
     }
 

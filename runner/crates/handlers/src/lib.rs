@@ -37,6 +37,7 @@ pub mod which_serves;
 
 pub use directory::file_check::{
     HandlerCheckReport, check_file, check_inspected_file, kinds_if_placed_at, kinds_of_file,
+    kinds_with_schedules,
 };
 pub use directory::manifest_file::manifest_beside;
 pub use files::module_path::is_webhook;

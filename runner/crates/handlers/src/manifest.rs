@@ -36,6 +36,7 @@ use hourhand_util::{secret_source, units};
 
 use crate::canary::CanaryRamp;
 
+pub(crate) use effective::declared_schedule;
 pub use effective::{
     EffectiveHandlerSettings, effective_settings, effective_settings_by_kind, served_kinds,
 };

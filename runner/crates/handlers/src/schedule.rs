@@ -167,6 +167,11 @@ impl Schedule {
         )
     }
 
+    /// Why this schedule may not be added, unless the store has its expression already.
+    pub fn refusal_if_new(&self) -> Option<String> {
+        self.times().ok()?.refusal_if_new()
+    }
+
     /// The warnings about the schedule's times and settings.
     pub fn warnings(&self, now_ms: u64) -> Vec<String> {
         let mut warnings = match self.times() {

@@ -45,7 +45,7 @@ struct DeployDirectoryArgs {
     /// Directory with all modules, their manifests and schedules.toml. Modules that it lacks stop serving
     #[arg(required = true)]
     dir: Option<PathBuf>,
-    /// Give the changed modules only this percentage of their jobs, until `promote` or `abort`. Removes nothing
+    /// Give the changed modules only this percentage of their jobs, until `promote` or `abort`. Other modules stay
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(1..=100))]
     canary: Option<u8>,
     /// Describe the release in one line, such as its commit
@@ -95,7 +95,7 @@ enum DeployCommand {
         /// Go to the release with this number instead
         #[arg(long, value_name = "N")]
         to: Option<u64>,
-        /// Roll back only if the release with this number is current, so that a repeat goes no further back
+        /// Roll back only if the release with this number is current. Needed after another rollback
         #[arg(long, value_name = "N")]
         from: Option<u64>,
         #[command(flatten)]
@@ -155,13 +155,12 @@ async fn run_subcommand(
         }
         DeployCommand::Rollback { to, from, switch } => {
             let backend = switch.target.connect(context, MissingStorePolicy::Fail)?;
-            let begin = BeginDeployRequest::new(ReleaseChangeRequest::Rollback { to: *to })?;
-            let request = DeployRequest {
-                expected_release: *from,
-                ..switch.deploy_request(begin)
+            let begin = BeginDeployRequest {
+                from: *from,
+                ..BeginDeployRequest::new(ReleaseChangeRequest::Rollback { to: *to })?
             };
 
-            let outcome = drive_deploy(context, &backend, request).await?;
+            let outcome = drive_deploy(context, &backend, switch.deploy_request(begin)).await?;
             outcome.print(&mut context.out);
         }
         DeployCommand::Key { file } => key::create(&mut context.out, file)?,
@@ -186,7 +185,8 @@ async fn deploy_directory(
             .modules
             .retain(|module| module.format != HandlerFileFormat::Sql || module.manifest.is_some());
     }
-    let problems = release::check_contents(&contents);
+    let mut problems = release::check_contents(&contents);
+    problems.extend(upload.refused_schedules());
     if !problems.is_empty() {
         return Err(ActionError::usage(problems.join("\n")));
     }
@@ -291,7 +291,6 @@ impl DeployUrlAndTimeoutArgs {
         let timeout_ms = self.within.unwrap_or(DEFAULT_TIMEOUT_MS);
         DeployRequest {
             begin,
-            expected_release: None,
             upload: None,
             review: DeployReviewArgs::default(),
             canary_percents: BTreeMap::new(),

@@ -67,6 +67,7 @@ impl World {
                     manifest: None,
                     kinds,
                     steps: Vec::new(),
+                    schedules: Vec::new(),
                 },
             )
         };
@@ -400,6 +401,7 @@ fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
         manifest,
         kinds,
         steps: Vec::new(),
+        schedules: Vec::new(),
     };
     let index = HandlerSetIndex::serialize_index([("a".to_owned(), stable.clone())].into(), None);
     world.sets.insert(

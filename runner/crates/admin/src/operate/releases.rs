@@ -30,6 +30,7 @@ pub use self::verify::RESTORE_TIMEOUT;
 use super::exit::ActionError;
 
 mod advance;
+mod decisions;
 pub mod list;
 mod roll_back;
 mod verify;
@@ -55,6 +56,12 @@ pub struct BeginDeployRequest {
     #[schemars(with = "DeployId")]
     pub id: u64,
     pub change: ReleaseChangeRequest,
+    /// Begin only if the release with this number is current. A rollback without `to` needs this after another rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<u64>,
+    /// Deploy although that removes kinds or schedules. Without it, the answer is 409, and names them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub yes: bool,
     /// Deploy although runners with a handlers directory serve other versions.
     #[serde(default)]
     pub beside_directories: bool,
@@ -73,6 +80,7 @@ pub struct BeginDeployRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "DeployBegun")]
+#[allow(clippy::large_enum_variant, reason = "a deploy has one")]
 pub enum BeginDeployResponse {
     /// Only if the deploy has begun: what it changes.
     Taken(ReleaseDiff),
@@ -131,6 +139,8 @@ impl BeginDeployRequest {
         Ok(Self {
             id,
             change,
+            from: None,
+            yes: false,
             beside_directories: false,
             waited_for: None,
             message: None,
@@ -181,6 +191,7 @@ pub async fn begin(
         if let Some(holder) = deploy_to_wait_for(releases, request, record.now_ms)? {
             return Ok(BeginDeployResponse::Busy(holder));
         }
+        decisions::check_current_release(request, releases.current())?;
 
         let mut sets = files::read_sets(store, &Vec::from_iter(&releases.list)).await?;
         sets.extend(uploaded.clone());
@@ -203,8 +214,9 @@ pub async fn begin(
         };
 
         let releases = &mut record.canaries.releases;
-        let changes = ReleaseDiff::between(releases.current(), &release, &sets);
+        let mut changes = ReleaseDiff::between(releases.current(), &release, &sets);
         check_planned_release(store, request, releases.current(), &release, &sets).await?;
+        decisions::check_removals(store, request, &release, &sets, &mut changes).await?;
 
         releases.pending = Some(PendingRelease {
             release,

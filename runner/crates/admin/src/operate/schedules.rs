@@ -163,6 +163,11 @@ pub async fn add(
             .first_slot_ms(&times, now_ms)
             .map_err(ActionError::usage)?;
 
+        let is_stored = current.is_some_and(|(_, record)| record.schedule.cron == schedule.cron);
+        if !is_stored && let Some(reason) = times.refusal_if_new() {
+            return Err(ActionError::usage(reason));
+        }
+
         let new_record = || ScheduleRecord::new(schedule.clone(), origin(), now_ms);
         let Ok((stored, record)) = require_existing(current, name) else {
             let new = new_record().inherit_from_removed(current.map(|(_, removed)| removed));

@@ -12,7 +12,7 @@ use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_fleet::schedules::slot_jobs::{find_piling_up, refresh_next_times};
 use hourhand_handlers::schedule::{
-    Schedule, ScheduleRecord, ScheduleTimes, SpentSchedulePeriods, UnparsedSchedule,
+    Schedule, ScheduleOrigin, ScheduleRecord, ScheduleTimes, SpentSchedulePeriods, UnparsedSchedule,
 };
 use hourhand_store::Store;
 use serde::Serialize;
@@ -46,7 +46,7 @@ pub enum CronCommand {
         /// File to check [default: schedules.toml in the handlers directory]
         file: Option<std::path::PathBuf>,
     },
-    /// Add a schedule, or replace the one with this name
+    /// Add a schedule, or change the one with this name
     Add(Box<CronAddArgs>),
     /// Remove a schedule, and cancel its due and rescheduled jobs
     Remove {
@@ -134,6 +134,9 @@ pub struct CronAddArgs {
     /// Metadata of its jobs; may be given several times
     #[arg(long, value_name = "KEY=VALUE", value_parser = args::parse_meta)]
     meta: Vec<(String, String)>,
+    /// If a schedule has this name, drop those of its options that this command leaves out
+    #[arg(long)]
+    replace: bool,
     /// Flags of `enqueue` that are refused with the reason
     #[arg(long = "id", hide = true)]
     #[arg(aliases = ["id-until", "on-conflict", "at-latest", "delay", "at", "expires-in", "batch", "then"])]
@@ -357,19 +360,20 @@ async fn add_schedule(context: &mut CommandContext, args: &CronAddArgs) -> Resul
     let text = String::from_utf8(payload.to_vec()).map_err(|_| {
         ActionError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload")
     })?;
-    unparsed.parts.insert("payload", text);
+    if args.payload.is_some() {
+        unparsed.parts.insert("payload", text);
+    }
     let schedule = parse_schedule(&unparsed, &args.name)?;
 
     let store = context.open_or_create_store()?;
     let source = context.machine.job_source();
-    let added = schedules::add(
-        &*store,
-        &args.name,
-        &schedule,
-        &source,
-        schedules::ALLOW_ANY_CHANGE,
-    )
-    .await?;
+    let guard = |existing: &ScheduleRecord| {
+        if args.replace {
+            return Ok(());
+        }
+        check_nothing_is_dropped(&args.name, existing, &unparsed, &schedule)
+    };
+    let added = schedules::add(&*store, &args.name, &schedule, &source, &guard).await?;
 
     let mut warnings = schedule.warnings(now_ms);
     warnings.extend(added.takeover_warning);
@@ -404,6 +408,28 @@ async fn add_schedule(context: &mut CommandContext, args: &CronAddArgs) -> Resul
     }
     super::enqueue::warn_unserved(&*store, [(&schedule.kind, Some(&schedule.queue))]).await;
     Ok(())
+}
+
+/// Refuses to replace a schedule whose options the command leaves out.
+fn check_nothing_is_dropped(
+    name: &Name,
+    existing: &ScheduleRecord,
+    unparsed: &UnparsedSchedule,
+    schedule: &Schedule,
+) -> Result<(), ActionError> {
+    // A file's schedule is refused anyway, and that of a bound token only loses its name.
+    let is_changed = matches!(existing.origin, ScheduleOrigin::Added { .. })
+        && !existing.is_removed()
+        && !existing.schedule.yields_to(schedule);
+    let dropped = unparsed.dropped_keys(&existing.schedule, schedule);
+    if !is_changed || dropped.is_empty() {
+        return Ok(());
+    }
+
+    Err(ActionError::conflict(format!(
+        "schedule {name} would lose its {}: repeat what `hourhand cron show {name}` prints, or add --replace",
+        dropped.join(", ")
+    )))
 }
 
 fn schedule_times(schedule: &Schedule) -> Result<ScheduleTimes, ActionError> {

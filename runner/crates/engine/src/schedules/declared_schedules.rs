@@ -34,11 +34,11 @@ use crate::shared::served::ServedHandlers;
 use crate::shared::served::file_reports::file_name;
 
 mod log;
+mod refusal;
+mod succession;
 
 /// How often the files are compared with the store: a schedule that overrode them may be gone.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
-/// A successor removes a schedule once all its runners have been gone this long, in milliseconds. They may be restarting.
-const ORPHAN_GRACE_MS: u64 = 60_000;
 /// The home of all runners whose handlers come from the store.
 pub(crate) const RELEASES_HOME: &str = "releases";
 
@@ -57,10 +57,14 @@ pub(crate) struct DeclaredScheduleSyncer {
     is_loaded: bool,
     /// When to compare the files with the store again.
     next_comparison: Option<Monotonic>,
-    /// The schedules that the files declare. `None` for a schedule with an error.
+    /// The schedules that the files declare. `None` for a schedule with an error, and for a kind whose module doesn't serve.
     entries: BTreeMap<Name, Option<ScheduleFromFile>>,
     /// Files that have an error: their schedules stay as they are.
     unreadable: BTreeSet<String>,
+    /// The errors of the schedules in the files, by name.
+    errors: BTreeMap<String, String>,
+    /// The sessions of older runners whose schedules end as soon as they stop.
+    predecessors: BTreeSet<String>,
     /// Schedules whose name conflict has already been logged.
     warned: BTreeSet<Name>,
 }
@@ -122,6 +126,8 @@ impl DeclaredScheduleSyncer {
             next_comparison: None,
             entries: BTreeMap::new(),
             unreadable: BTreeSet::new(),
+            errors: BTreeMap::new(),
+            predecessors: BTreeSet::new(),
             warned: BTreeSet::new(),
             served,
         }
@@ -149,9 +155,9 @@ impl DeclaredScheduleSyncer {
         };
         self.release_ms = (self.this_runner.home == RELEASES_HOME).then_some(file.changed_ms);
 
-        let errors = file.errors.iter().cloned().collect();
+        self.errors = file.errors.iter().cloned().collect();
         self.heartbeat_data
-            .report_errors(ScheduleInFileOrStore::File, errors);
+            .report_errors(ScheduleInFileOrStore::File, self.errors.clone());
 
         self.files = snapshot
             .files
@@ -172,6 +178,10 @@ impl DeclaredScheduleSyncer {
         }
 
         let mut entries = read_module_schedules(&snapshot, self.release_ms).await;
+        // The module to which a kind has moved may be loading or broken.
+        for kind in &snapshot.reserved_kinds {
+            entries.entry(kind.clone()).or_insert(None);
+        }
         for (name, schedule) in &file.schedules {
             let entry = schedule.clone().map(|schedule| ScheduleFromFile {
                 schedule,
@@ -212,7 +222,7 @@ impl DeclaredScheduleSyncer {
             Some(due) => due <= now,
             None => heartbeat.wake_ms.is_some(),
         };
-        if !self.is_loaded || !is_due {
+        if !self.is_loaded || !(is_due || self.has_predecessor_stopped(store).await?) {
             return Ok(());
         }
 
@@ -224,6 +234,8 @@ impl DeclaredScheduleSyncer {
             .collect();
         let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
         let records = self.read_records(store, &stored, now_ms).await?;
+
+        self.refuse_new_entries(&records);
 
         // `store copy` can bring the schedules of a later release without that release.
         let has_later_release = records
@@ -238,7 +250,7 @@ impl DeclaredScheduleSyncer {
             },
         };
 
-        let diff = self.compare(&stored, records, &context);
+        let diff = self.compare(&stored, &records, &context);
         let answers = write_changes(store, &diff.changes).await?;
         log_changes(&diff);
 
@@ -272,7 +284,9 @@ impl DeclaredScheduleSyncer {
             let differs = match (self.entries.get(name), &record.origin) {
                 (Some(Some(entry)), _) => entry.schedule != record.schedule,
                 (None, ScheduleOrigin::Declared(declared)) => {
-                    self.was_declared_here(declared) || declared.left_ms.is_some()
+                    !record.is_removed()
+                        && (self.was_declared_here(declared)
+                            || self.is_successor(&record, declared))
                 }
                 _ => false,
             };
@@ -296,11 +310,12 @@ impl DeclaredScheduleSyncer {
     fn compare(
         &mut self,
         stored_schedules: &BTreeMap<Name, StoredSchedule>,
-        records: Vec<(&StoredSchedule, ScheduleRecord)>,
+        records: &[(&StoredSchedule, ScheduleRecord)],
         context: &FleetStateForScheduleSync,
     ) -> ScheduleSyncDiff {
         let now_ms = context.heartbeat.now_ms;
         let mut diff = ScheduleSyncDiff::default();
+        self.predecessors.clear();
 
         for (name, entry) in &self.entries {
             if let Some(entry) = entry
@@ -315,9 +330,9 @@ impl DeclaredScheduleSyncer {
         for (stored, record) in records {
             let changes_before = diff.changes.len();
             if record.is_removed() {
-                self.compare_removed(&mut diff, stored, &record, now_ms);
-            } else if context.overrides_later_release || !self.is_from_later_release(&record) {
-                self.compare_existing(&mut diff, stored, &record, context);
+                self.compare_removed(&mut diff, stored, record, records, now_ms);
+            } else if context.overrides_later_release || !self.is_from_later_release(record) {
+                self.compare_existing(&mut diff, stored, record, context);
             }
 
             // A record that is ahead of the store's clock needs a new plan in any case.
@@ -338,14 +353,14 @@ impl DeclaredScheduleSyncer {
         diff: &mut ScheduleSyncDiff,
         stored: &StoredSchedule,
         record: &ScheduleRecord,
+        all_records: &[(&StoredSchedule, ScheduleRecord)],
         now_ms: u64,
     ) {
         let name = &stored.name;
         if let Some(Some(entry)) = self.entries.get(name) {
-            let new = self
-                .new_record(entry.clone(), now_ms)
-                .inherit_from_removed(Some(record));
-            let change = new.advance(name, stored.version, now_ms, None);
+            let may_catch_up = !self.was_renamed(record, all_records);
+            let new = self.new_record(entry.clone(), now_ms);
+            let change = new.return_to_files(record, stored, may_catch_up, now_ms);
             diff.changes.extend(change);
             diff.added.push(name.clone());
         } else if !record.has_state_to_keep(now_ms) {
@@ -393,59 +408,17 @@ impl DeclaredScheduleSyncer {
             (ScheduleOrigin::Declared(declared), None) if self.was_declared_here(declared) => {
                 let others = self.declaring_runners(declared, sessions, None);
                 if others.is_empty() {
-                    diff.changes.push(record.remove(stored, now_ms));
+                    diff.changes.push(record.drop_from_files(stored, now_ms));
                     diff.removed.push(name.clone());
                 } else {
                     diff.changes
                         .extend(update_declaring_runners(record, declared, others, stored));
                 }
             }
-            (ScheduleOrigin::Declared(declared), None)
-                if self.declaring_runners(declared, sessions, None).is_empty() =>
-            {
-                self.compare_orphaned(diff, stored, record, declared, now_ms);
+            (ScheduleOrigin::Declared(declared), None) => {
+                self.compare_with_others(diff, stored, record, declared, context);
             }
             _ => {}
-        }
-    }
-
-    /// Handles a schedule whose runners are gone. Only a successor removes it: a runner that serves
-    /// its jobs, and has its file without it. Otherwise, the schedule's runners may just be down.
-    fn compare_orphaned(
-        &mut self,
-        diff: &mut ScheduleSyncDiff,
-        stored: &StoredSchedule,
-        record: &ScheduleRecord,
-        declared: &ScheduleFileDeclaration,
-        now_ms: u64,
-    ) {
-        let name = &stored.name;
-        let file = &declared.file;
-
-        let Some(left_ms) = declared.left_ms else {
-            let origin = ScheduleOrigin::Declared(ScheduleFileDeclaration {
-                left_ms: Some(now_ms),
-                ..declared.clone()
-            });
-            let orphaned = ScheduleRecord {
-                origin,
-                ..record.clone()
-            };
-            diff.changes.push(orphaned.record_only_change(stored));
-            return;
-        };
-        if now_ms < left_ms + ORPHAN_GRACE_MS {
-            return;
-        }
-
-        let is_successor = self.served.serves_lane(&record.lane())
-            && self.files.contains(file)
-            && !self.unreadable.contains(file);
-        if is_successor {
-            diff.changes.push(record.remove(stored, now_ms));
-            diff.removed.push(name.clone());
-        } else if self.warned.insert(name.clone()) {
-            tracing::warn!(schedule = %name, file, "no live runner declares a schedule: it stays");
         }
     }
 
@@ -602,6 +575,7 @@ impl DeclaredScheduleSyncer {
             runner: self.this_runner.runner.clone(),
             upheld: runners,
             left_ms: None,
+            dropped_ms: None,
         })
     }
 }

@@ -5,9 +5,11 @@ use std::path::Path;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
+use hourhand_sandbox::HandlerFileFormat;
 
 use super::HandlersDirTracker;
 use super::entry::HandlerFilesTracker;
+use super::file_check::{format_of, stem_of};
 use super::problem::HandlerFileProblem;
 use crate::canary::CanariesRecord;
 use crate::publish::{BuildHandlersFn, HandlersSnapshotInput, ModuleVersionToServe};
@@ -17,8 +19,8 @@ use crate::versions::version::{
     HandlerVersionHashes, HandlerVersionMetadata, LoadedHandlerVersion,
 };
 use crate::which_serves::{
-    AvailableModuleVersions, ChoosableVersion, ServingVersionSource, VersionAvailability,
-    VersionsOfModule, decide,
+    AvailableModuleVersions, ChoosableVersion, KindToModuleAssignment, ServingVersionSource,
+    VersionAvailability, VersionsOfModule, decide,
 };
 use crate::{HandlerStatus, SHORT_HASH_LEN, VersionPinStatus};
 
@@ -84,21 +86,13 @@ impl HandlersDirTracker {
 
         let mut broken = Vec::new();
         let mut ignored = Vec::new();
-        let mut reserved_kinds = BTreeSet::new();
-        for ((path, entry), source) in self.iter().zip(&decision.sources) {
+        for (path, entry) in self.iter() {
             broken.extend(entry.broken_files(path, now));
             ignored.extend(entry.ignored_file(path));
-            if source.is_none() {
-                reserved_kinds.extend(entry.intended_kinds(now));
-            }
-
-            // A version that is loading or broken may add kinds, which are in its manifest.
-            if *source == Some(ServingVersionSource::Last) && entry.is_meant_to_serve_its_files() {
-                let mut added_kinds = entry.manifest.listed_kinds();
-                added_kinds.retain(|kind| decision.serving_module_index(kind).is_none());
-                reserved_kinds.extend(added_kinds);
-            }
         }
+
+        let mut reserved_kinds = self.kinds_of_waiting_files(&decision, now);
+        reserved_kinds.extend(self.kinds_that_may_have_moved(&chosen, now));
 
         HandlersSnapshotInput {
             chosen,
@@ -107,6 +101,55 @@ impl HandlersDirTracker {
             ignored,
             reserved_kinds,
         }
+    }
+
+    /// The kinds of the files that are loading or broken, as far as they are known.
+    fn kinds_of_waiting_files(
+        &self,
+        decision: &KindToModuleAssignment,
+        now: Monotonic,
+    ) -> BTreeSet<Name> {
+        let mut kinds = BTreeSet::new();
+        for ((_, entry), source) in self.iter().zip(&decision.sources) {
+            if source.is_none() {
+                kinds.extend(entry.intended_kinds(now));
+            }
+
+            // While its last version serves, a new one may add kinds.
+            if *source == Some(ServingVersionSource::Last) && entry.is_meant_to_serve_its_files() {
+                let mut added_kinds = entry.manifest.listed_kinds();
+                added_kinds.extend(entry.intended_kinds(now));
+                added_kinds.retain(|kind| decision.serving_module_index(kind).is_none());
+                kinds.extend(added_kinds);
+            }
+        }
+        kinds
+    }
+
+    /// The kinds that modules have dropped while a file doesn't load that may have any kind.
+    fn kinds_that_may_have_moved(
+        &mut self,
+        chosen: &[Option<ModuleVersionToServe>],
+        now: Monotonic,
+    ) -> BTreeSet<Name> {
+        let served: BTreeSet<Name> = chosen
+            .iter()
+            .flatten()
+            .filter(|serving| !is_candidate(&stem_of(&serving.path)))
+            .flat_map(|serving| serving.version.kinds())
+            .cloned()
+            .collect();
+
+        let mut dropped = BTreeSet::new();
+        if self
+            .iter()
+            .any(|(path, entry)| entry.may_have_any_kind(path, now))
+        {
+            dropped = &self.recent_kinds - &served;
+        }
+        self.recent_kinds = served;
+        self.recent_kinds.extend(dropped.iter().cloned());
+        dropped
     }
 
     /// Pairs each module with its manifest.
@@ -176,11 +219,23 @@ impl ChoosableVersion for LoadedHandlerVersion {
 impl HandlerFilesTracker {
     /// False for a candidate, and where a pin, a promotion or a rollback overrides the directory.
     fn is_meant_to_serve_its_files(&self) -> bool {
-        let versions = self.versions();
-        let is_pinned_or_promoted = versions.fallback().is_none();
-        let is_rolled_back = versions.rolled_back_in_directory().is_some();
+        let is_pinned_or_promoted =
+            self.pinned.is_some() || self.promoted.promotions.stable().is_some();
+        let is_rolled_back = self.versions().rolled_back_in_directory().is_some();
 
         !is_candidate(&self.stem) && !is_pinned_or_promoted && !is_rolled_back
+    }
+
+    /// Whether its module is loading or doesn't load, and no manifest lists its kinds.
+    fn may_have_any_kind(&self, path: &Path, now: Monotonic) -> bool {
+        let is_unread = self.module.is_loading(now)
+            || self.module.has_deferred_problem()
+            || self.module.problem(now).is_some();
+
+        is_unread
+            && format_of(path) == HandlerFileFormat::Wasm
+            && self.manifest.listed_kinds().is_empty()
+            && self.is_meant_to_serve_its_files()
     }
 
     /// The versions that this entry has loaded.
@@ -308,14 +363,9 @@ impl HandlerFilesTracker {
     ) -> Option<ModuleVersionToServe> {
         let version = self.versions().version_from(source)?;
 
-        // During a rollback, the last version serves until its successor has loaded.
-        let was_rolled_back = source != ServingVersionSource::Last
-            && self.rolled_back.contains_module(version.module.sha256());
-
         Some(ModuleVersionToServe {
             path: path.to_owned(),
             version: version.clone(),
-            was_rolled_back,
             is_outgoing: self.is_outgoing(),
             source,
             pin: self.pin_status(),

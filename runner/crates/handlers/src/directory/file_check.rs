@@ -353,3 +353,13 @@ pub(crate) fn kinds_with_steps(bytes: &[u8]) -> Vec<Name> {
         .map(|handler| handler.kind)
         .collect()
 }
+
+/// The kinds for which a module declares a schedule.
+pub fn kinds_with_schedules(bytes: &[u8]) -> Vec<Name> {
+    read_handler_metadata(bytes)
+        .into_iter()
+        .flatten()
+        .filter(|handler| handler.cron.is_some())
+        .map(|handler| handler.kind)
+        .collect()
+}

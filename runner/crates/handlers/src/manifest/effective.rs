@@ -200,7 +200,7 @@ pub fn effective_settings(
 }
 
 /// Parses the cron schedule in the module's metadata, if it has one.
-fn declared_schedule(
+pub(crate) fn declared_schedule(
     kind: &Name,
     declared: Option<&HandlerMetadata>,
 ) -> Result<Option<Schedule>, ValidationErrors> {

@@ -8,7 +8,7 @@ use hourhand_core::names::Name;
 use crate::directory::file_check::stem_of;
 use crate::versions::version::LoadedHandlerVersion;
 use crate::which_serves::{KindToModuleAssignment, ServingVersionSource};
-use crate::{HandlerStatus, IgnoredFile, SHORT_HASH_LEN, VersionPinStatus};
+use crate::{HandlerStatus, IgnoredFile, VersionPinStatus};
 
 /// The versions that are to serve, and the files that don't.
 #[derive(Debug, Clone)]
@@ -29,28 +29,19 @@ pub(crate) struct ModuleVersionToServe {
     pub(crate) version: LoadedHandlerVersion,
     pub(crate) source: ServingVersionSource,
     pub(crate) pin: Option<VersionPinStatus>,
-    /// Whether a rollback has replaced this module before.
-    pub(crate) was_rolled_back: bool,
     /// Whether its file is deleted, or its next version is about to serve.
     pub(crate) is_outgoing: bool,
 }
 
 impl ModuleVersionToServe {
     /// The warnings about the module itself. Unlike a handler's notes, they don't stop `deploy --strict`.
-    pub(super) fn module_warnings(&self, kind: &Name) -> Vec<String> {
+    pub(super) fn module_warnings(&self) -> Vec<String> {
         let module = &self.version.module;
         let stem = stem_of(&self.path);
 
         let mut warnings = Vec::new();
         for warning in module.warnings() {
             warnings.push(format!("{stem}.wasm: {warning}"));
-        }
-        if self.was_rolled_back {
-            let hash = &module.sha256()[..SHORT_HASH_LEN];
-            warnings.push(format!(
-                "the module {hash} was rolled back, and serves {kind} again: roll it back once more, or accept it with \
-                 `hourhand handler unpin {kind}`"
-            ));
         }
         warnings
     }

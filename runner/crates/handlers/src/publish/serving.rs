@@ -54,7 +54,7 @@ impl ServingVersion {
             .zip(notes)
             .map(move |(handler, notes)| {
                 let status = HandlerStatus {
-                    notes: [notes.clone(), chosen.module_warnings(&handler.kind)].concat(),
+                    notes: [notes.clone(), chosen.module_warnings()].concat(),
                     pin: chosen.pin.clone(),
                     source: Some(chosen.source),
                     ..HandlerStatus::active(handler, chosen.version.since_ms)

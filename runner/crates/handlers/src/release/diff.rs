@@ -1,12 +1,13 @@
 //! Compares two releases, for people.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use hourhand_core::names::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::record::{ModuleSourceSetIds, Release};
-use super::set::HandlerSetsById;
+use super::set::{HandlerSetsById, ModuleIndexEntry};
 
 /// How a release differs from the previous one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,6 +19,12 @@ pub struct ReleaseDiff {
     pub changed: Vec<String>,
     /// Modules that no longer serve.
     pub removed: Vec<String>,
+    /// Kinds that lose their handler, at once or after a promotion or an unpin.
+    #[serde(default)]
+    pub kinds_removed: Vec<String>,
+    /// How many jobs of those kinds wait. Only the answer to a new deploy or rollback has this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub waiting_jobs: BTreeMap<String, u64>,
     /// Modules that stay on a pinned version instead of the deployed one.
     pub pinned: Vec<String>,
     /// Modules that get a new candidate.
@@ -30,7 +37,7 @@ pub struct ReleaseDiff {
     pub schedules: bool,
     /// Schedules that `schedules.toml` gains.
     pub schedules_added: Vec<String>,
-    /// Schedules that `schedules.toml` loses.
+    /// Schedules that end, from `schedules.toml` or from modules.
     pub schedules_removed: Vec<String>,
     /// Whether nothing differs, so that no release is made.
     pub unchanged: bool,
@@ -49,16 +56,13 @@ impl ReleaseDiff {
         }));
 
         let schedules = |release: &Release| sets.get(&release.set)?.schedules.as_ref();
-        let schedule_names = |release: Option<&Release>| {
-            let set = release.and_then(|release| sets.get(&release.set));
-            Vec::from_iter(
-                set.iter()
-                    .flat_map(|set| &set.schedule_names)
-                    .map(ToString::to_string),
-            )
-        };
-        let old_schedules = schedule_names(current);
-        let new_schedules = schedule_names(Some(next));
+        let in_file = sets
+            .get(&next.set)
+            .into_iter()
+            .flat_map(|set| &set.schedule_names);
+        let old_schedules = current
+            .map(|current| schedules_of(current, sets))
+            .unwrap_or_default();
 
         let candidate_version = |release: Option<&Release>, name: &str| {
             let location: &ModuleSourceSetIds = &release?.candidates.get(name)?.place;
@@ -74,8 +78,11 @@ impl ReleaseDiff {
                     .is_some_and(|old| old.version() != after[name].version())
             }),
             removed: filter_names(before.keys(), |name| !after.contains_key(name)),
+            kinds_removed: lost_names(current, next, |release| kinds_of(release, sets)),
+            waiting_jobs: BTreeMap::new(),
             pinned: filter_names(next.pins.keys(), |name| {
-                deployed.get(name) != after.get(name)
+                deployed.get(name).map(ModuleIndexEntry::version)
+                    != after.get(name).map(ModuleIndexEntry::version)
             }),
             candidates: filter_names(next.candidates.keys(), |name| {
                 candidate_version(current, name) != candidate_version(Some(next), name)
@@ -88,22 +95,26 @@ impl ReleaseDiff {
                     && before.get(name).is_some_and(|old| old.manifest.is_some())
             }),
             schedules: current.and_then(schedules) != schedules(next),
-            schedules_added: filter_names(new_schedules.iter(), |name| {
-                old_schedules.iter().all(|old| old != name)
-            }),
-            schedules_removed: filter_names(old_schedules.iter(), |name| {
-                new_schedules.iter().all(|new| new != name)
-            }),
+            schedules_added: in_file
+                .filter(|name| !old_schedules.contains(*name))
+                .map(Name::to_string)
+                .collect(),
+            schedules_removed: lost_names(current, next, |release| schedules_of(release, sets)),
             unchanged: current.is_some_and(|current| current.definition() == next.definition()),
         }
     }
 
     /// A line for each sort of change.
     pub fn lines(&self) -> Vec<String> {
+        // A module is mostly named after its kind.
+        let kinds_removed = filter_names(self.kinds_removed.iter(), |kind| {
+            self.removed.iter().all(|module| module != kind)
+        });
         let categories = [
             ("added", &self.added),
             ("changed", &self.changed),
             ("REMOVED", &self.removed),
+            ("kinds REMOVED", &kinds_removed),
             ("manifests REMOVED", &self.manifests_removed),
             ("held by a pin", &self.pinned),
             ("candidates", &self.candidates),
@@ -128,6 +139,24 @@ impl ReleaseDiff {
         lines
     }
 
+    /// Lists the removed kinds and schedules, if any, as in `kind mail (3 jobs wait), schedule nightly`.
+    pub fn describe_removals(&self) -> Option<String> {
+        let mut removed = Vec::new();
+        for kind in &self.kinds_removed {
+            removed.push(match self.waiting_jobs.get(kind) {
+                None => format!("kind {kind}"),
+                Some(0) => format!("kind {kind} (no job waits)"),
+                Some(1) => format!("kind {kind} (1 job waits)"),
+                Some(jobs) => format!("kind {kind} ({jobs} jobs wait)"),
+            });
+        }
+        for name in &self.schedules_removed {
+            removed.push(format!("schedule {name}"));
+        }
+
+        (!removed.is_empty()).then(|| removed.join(", "))
+    }
+
     /// All changes in one line.
     pub fn summary(&self) -> String {
         let lines = self.lines();
@@ -137,6 +166,54 @@ impl ReleaseDiff {
             lines.join("; ")
         }
     }
+}
+
+fn kinds_of(release: &Release, sets: &HandlerSetsById) -> BTreeSet<Name> {
+    let modules = release.modules(sets).unwrap_or_default();
+    modules
+        .into_values()
+        .flat_map(|module| module.kinds)
+        .collect()
+}
+
+fn schedules_of(release: &Release, sets: &HandlerSetsById) -> BTreeSet<Name> {
+    let mut names = BTreeSet::new();
+    if let Some(set) = sets.get(&release.set) {
+        names.extend(set.schedule_names.iter().cloned());
+    }
+    for module in release.modules(sets).unwrap_or_default().into_values() {
+        names.extend(
+            module
+                .schedules
+                .into_iter()
+                .filter(|kind| module.kinds.contains(kind)),
+        );
+    }
+    names
+}
+
+/// The names that `current` has and `next` lacks. A deploy also answers for those that a later promotion or unpin
+/// removes, because these ask no question.
+fn lost_names(
+    current: Option<&Release>,
+    next: &Release,
+    names_of: impl Fn(&Release) -> BTreeSet<Name>,
+) -> Vec<String> {
+    let Some(current) = current else {
+        return Vec::new();
+    };
+    let mut lost = &names_of(current) - &names_of(next);
+
+    if next.what.is_deploy() {
+        let without_pins = |release: &Release| Release {
+            pins: BTreeMap::new(),
+            ..release.clone()
+        };
+        let mut eventual = without_pins(next);
+        eventual.promote(|_| true);
+        lost.extend(&names_of(&without_pins(current)) - &names_of(&eventual));
+    }
+    lost.iter().map(Name::to_string).collect()
 }
 
 fn filter_names<'a>(

@@ -310,7 +310,6 @@ pub(crate) fn prepare(
                     version,
                     source: ServingVersionSource::Release,
                     pin: None,
-                    was_rolled_back: false,
                     is_outgoing: false,
                 };
                 chosen.push((stem, serving));

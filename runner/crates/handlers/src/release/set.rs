@@ -111,6 +111,9 @@ pub struct ModuleIndexEntry {
     /// Those of them that have steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Name>,
+    /// The kinds for which the module declares a schedule. Only those in `kinds` fire.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<Name>,
 }
 
 #[derive(Serialize, Deserialize)]

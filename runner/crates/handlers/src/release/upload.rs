@@ -100,6 +100,34 @@ impl HandlerSetUpload {
         warnings
     }
 
+    /// Why schedules of this set may not be added, each as `FILE: NAME: reason`.
+    pub fn refused_schedules(&self) -> Vec<String> {
+        let contents = self.contents();
+        let file = schedules_file::parse(contents.schedules.as_deref().unwrap_or_default());
+
+        let mut refused = Vec::new();
+        for (name, schedule) in file.schedules {
+            if let Some(reason) = schedule.and_then(|schedule| schedule.refusal_if_new()) {
+                refused.push(format!("{SCHEDULES_FILE}: {name}: {reason}"));
+            }
+        }
+        for module in &contents.modules {
+            for handler in read_handler_metadata(&module.bytes).unwrap_or_default() {
+                if let Ok(Some(schedule)) =
+                    manifest::declared_schedule(&handler.kind, Some(&handler))
+                    && let Some(reason) = schedule.refusal_if_new()
+                {
+                    refused.push(format!(
+                        "{}: {}: {reason}",
+                        module.file_name(),
+                        handler.kind
+                    ));
+                }
+            }
+        }
+        refused
+    }
+
     /// Warnings about requests that this operator doesn't grant. Nothing is compiled.
     pub fn notes(&self, operator: &RuntimeOperatorSettings) -> BTreeSet<String> {
         self.contents()
@@ -224,12 +252,15 @@ impl HandlerSetBuilder {
             .filter(|kind| kinds.contains(kind))
             .collect();
 
+        let schedules = file_check::kinds_with_schedules(&bytes);
+
         let module = ModuleIndexEntry {
             format,
             file: self.add_contents(bytes),
             manifest: text.map(|text| self.add_contents(text.into())),
             kinds,
             steps,
+            schedules,
         };
         self.modules.insert(stem.to_owned(), module);
         Ok(())

@@ -128,6 +128,29 @@ impl UnparsedSchedule {
         })
     }
 
+    /// The keys of the options that `old` has, and that `new` loses only because these parts leave them out.
+    pub fn dropped_keys(&self, old: &Schedule, new: &Schedule) -> Vec<&'static str> {
+        let has_own_queue = old.queue != old.kind;
+        let differences = [
+            // The expression may name a zone too.
+            ("tz", old.tz != new.tz && new.tz == "UTC"),
+            ("kind", old.kind != new.kind),
+            ("queue", old.queue != new.queue && has_own_queue),
+            ("payload", old.payload != new.payload),
+            ("missed", old.missed != new.missed),
+            ("overlap", old.overlap != new.overlap),
+            ("jitter", old.jitter_ms != new.jitter_ms),
+            ("until", old.until_ms != new.until_ms),
+        ];
+
+        differences
+            .into_iter()
+            .chain(old.job.differences(&new.job))
+            .filter(|(key, differs)| *differs && !self.parts.contains_key(key))
+            .map(|(key, _)| key)
+            .collect()
+    }
+
     /// Parses the job settings. Validates a job of `sample` after each, so that an error names its
     /// key.
     fn parse_job_settings(

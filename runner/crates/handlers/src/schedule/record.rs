@@ -91,6 +91,9 @@ pub struct ScheduleFileDeclaration {
     /// When a runner first noticed that none of these sessions is alive, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_ms: Option<u64>,
+    /// When a runner removed the schedule because the files no longer had it, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped_ms: Option<u64>,
 }
 
 /// A runner whose file names a schedule.

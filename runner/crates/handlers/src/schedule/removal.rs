@@ -1,6 +1,6 @@
 //! Removes schedules. The record stays while it has state that the schedule needs if it comes back.
 
-use hourhand_store::{ScheduleChange, StoredSchedule};
+use hourhand_store::{FleetDowntime, ScheduleChange, StoreError, StoredSchedule};
 
 use super::{Schedule, ScheduleOrigin, ScheduleRecord, ScheduledJobSettings};
 
@@ -8,6 +8,8 @@ use super::{Schedule, ScheduleOrigin, ScheduleRecord, ScheduledJobSettings};
 const REMOVED_UNTIL_MS: Option<u64> = Some(0);
 /// How long a record stays for a job whose end is never reported, in milliseconds.
 const UNFINISHED_RETENTION_MS: u64 = 30 * 86_400_000;
+/// How long after files have dropped a schedule its return counts as the end of an outage, in milliseconds.
+const RETURN_MS: u64 = 86_400_000;
 
 impl ScheduleRecord {
     /// Whether the schedule is removed. Users don't see its record.
@@ -15,8 +17,8 @@ impl ScheduleRecord {
         self.schedule.until_ms == REMOVED_UNTIL_MS
     }
 
-    /// Whether the record has a pause, a future slot that must not fire, or a job that others must
-    /// not overlap.
+    /// Whether the record has a pause, a future slot that must not fire, a job that others must
+    /// not overlap, or times to catch up on.
     pub fn has_state_to_keep(&self, now_ms: u64) -> bool {
         let ended_ms = self.last.as_ref().map_or(0, |last| last.ended_ms);
         let is_held = self
@@ -26,7 +28,62 @@ impl ScheduleRecord {
         let may_be_running = (is_held || self.unfinished_slot_ms().is_some())
             && now_ms < self.looked_ms + UNFINISHED_RETENTION_MS;
 
-        self.paused || self.spent.latest_ms() > now_ms || may_be_running
+        self.paused
+            || self.spent.latest_ms() > now_ms
+            || may_be_running
+            || self.recently_dropped_ms(now_ms).is_some()
+    }
+
+    fn recently_dropped_ms(&self, now_ms: u64) -> Option<u64> {
+        let ScheduleOrigin::Declared(declared) = &self.origin else {
+            return None;
+        };
+        declared
+            .dropped_ms
+            .filter(|dropped_ms| (*dropped_ms..dropped_ms + RETURN_MS).contains(&now_ms))
+    }
+
+    /// Whether both fire at the same times.
+    pub fn has_same_times(&self, other: &Self) -> bool {
+        self.schedule.cron == other.schedule.cron && self.schedule.tz == other.schedule.tz
+    }
+
+    /// Like [`remove`](Self::remove), for a schedule that the files no longer have. It may only be on its way to another file.
+    pub fn drop_from_files(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
+        let mut dropped = self.clone();
+        if let ScheduleOrigin::Declared(declared) = &mut dropped.origin {
+            declared.dropped_ms = Some(now_ms);
+        }
+        dropped.remove(stored, now_ms)
+    }
+
+    /// The change that adds this schedule in place of the `removed` one. If the files dropped that only recently, `missed`
+    /// decides about the times since.
+    ///
+    /// # Errors
+    /// When this version does not know the expression.
+    pub fn return_to_files(
+        self,
+        removed: &Self,
+        stored: &StoredSchedule,
+        may_catch_up: bool,
+        now_ms: u64,
+    ) -> Result<ScheduleChange, StoreError> {
+        let mut new = self.inherit_from_removed(Some(removed));
+        let mut outage = None;
+
+        if may_catch_up
+            && new.has_same_times(removed)
+            && let Some(dropped_ms) = removed.recently_dropped_ms(now_ms)
+        {
+            new.settled_ms = dropped_ms;
+            new.looked_ms = removed.looked_ms;
+            outage = Some(FleetDowntime {
+                from_ms: dropped_ms,
+                to_ms: now_ms,
+            });
+        }
+        new.advance(&stored.name, stored.version, now_ms, outage)
     }
 
     /// The change that removes the schedule and its upcoming jobs. Due and rescheduled jobs stay.

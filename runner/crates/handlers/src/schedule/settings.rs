@@ -29,6 +29,22 @@ impl ScheduledJobSettings {
         *self == Self::default()
     }
 
+    /// Each key, and whether `new` changes its value. Metadata counts only if it loses a key.
+    pub(super) fn differences(&self, new: &Self) -> [(&'static str, bool); 7] {
+        [
+            ("deadline", self.deadline_ms != new.deadline_ms),
+            ("priority", self.priority != new.priority),
+            ("max_attempts", self.max_attempts != new.max_attempts),
+            ("timeout", self.timeout_ms != new.timeout_ms),
+            ("ordering_key", self.ordering_key != new.ordering_key),
+            ("limit_key", self.limit_key != new.limit_key),
+            (
+                "meta",
+                self.meta.keys().any(|key| !new.meta.contains_key(key)),
+            ),
+        ]
+    }
+
     /// Parses one setting. Returns whether `key` names a job setting.
     pub(super) fn set_if_known(&mut self, key: &str, text: &str) -> Result<bool, String> {
         match key {

@@ -45,14 +45,13 @@ impl RolledBackVersions {
         self.damaged_file.as_deref()
     }
 
-    /// Whether this module was rolled back, with any manifest.
-    pub fn contains_module(&self, sha256: &str) -> bool {
+    fn contains_module(&self, sha256: &str) -> bool {
         self.modules.iter().any(|listed| listed == sha256)
     }
 
-    /// Whether this version was rolled back.
+    /// Whether this version was rolled back, or its module with another manifest.
     pub fn contains(&self, version: &HandlerVersionHashes) -> bool {
-        self.versions.contains(version)
+        self.versions.contains(version) || self.contains_module(&version.sha256)
     }
 
     /// Records a rollback from the `replaced` versions to `target`.
@@ -173,6 +172,7 @@ mod tests {
         let mut rolled_back = RolledBackVersions::default();
         rolled_back.record_rollback(&[version("bad", None), version("good", Some("b"))], &good);
 
-        assert_eq!(rolled_back.modules, ["bad"]);
+        assert!(rolled_back.contains(&version("bad", Some("c"))));
+        assert!(!rolled_back.contains(&version("good", Some("c"))));
     }
 }

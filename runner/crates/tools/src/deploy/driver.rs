@@ -48,8 +48,6 @@ const NAMES_MAX: usize = 10;
 /// A change of the releases, with the options of its command.
 pub(super) struct DeployRequest<'a> {
     pub(super) begin: BeginDeployRequest,
-    /// The number of the release that must be current.
-    pub(super) expected_release: Option<u64>,
     /// The files of a deploy.
     pub(super) upload: Option<&'a HandlerSetUpload>,
     pub(super) review: DeployReviewArgs,
@@ -69,7 +67,6 @@ pub(super) async fn drive_deploy(
 ) -> Result<DeployOutcome, ActionError> {
     let DeployRequest {
         begin: request,
-        expected_release,
         upload,
         review,
         canary_percents,
@@ -86,7 +83,6 @@ pub(super) async fn drive_deploy(
         context,
         backend,
         deploy_id: request.id,
-        expected_release,
         upload,
         review,
         warnings: BTreeSet::new(),
@@ -129,7 +125,6 @@ struct DeployDriver<'a> {
     context: &'a CommandContext,
     backend: &'a DeployBackend,
     deploy_id: u64,
-    expected_release: Option<u64>,
     upload: Option<&'a HandlerSetUpload>,
     review: DeployReviewArgs,
     warnings: BTreeSet<String>,
@@ -155,9 +150,8 @@ impl DeployDriver<'_> {
         let backend = self.backend;
         let needs_confirmation = self.upload.is_some() && self.review.needs_confirmation();
         let mut confirmed_removals = None;
-
-        // An outdated rollback must not take the slot from a deploy.
-        self.check_expected_release().await?;
+        // Here, the question comes once the changes are known.
+        request.yes = self.review.yes || needs_confirmation;
 
         let changes = loop {
             match self
@@ -165,10 +159,15 @@ impl DeployDriver<'_> {
                 .await?
             {
                 BeginDeployResponse::Taken(changes) => {
-                    let Some(removals) = review::describe_removals(&changes) else {
+                    let Some(removals) = changes.describe_removals() else {
                         break changes;
                     };
-                    if !needs_confirmation || confirmed_removals.as_ref() == Some(&removals) {
+                    // The numbers of waiting jobs may have changed since the answer.
+                    let names = (
+                        changes.kinds_removed.clone(),
+                        changes.schedules_removed.clone(),
+                    );
+                    if !needs_confirmation || confirmed_removals.as_ref() == Some(&names) {
                         break changes;
                     }
 
@@ -176,7 +175,7 @@ impl DeployDriver<'_> {
                     self.free_slot().await?;
                     self.display.clear_for_prompt();
                     review::confirm_removals(&removals).await?;
-                    confirmed_removals = Some(removals);
+                    confirmed_removals = Some(names);
                     self.review.yes = true;
                 }
                 BeginDeployResponse::Busy(holder) => {
@@ -188,9 +187,6 @@ impl DeployDriver<'_> {
             }
         };
         self.last_known_stage = LastKnownDeployStage::SlotTaken;
-
-        // A release that comes after this check makes the switch fail.
-        self.check_expected_release().await?;
 
         if !changes.unchanged {
             self.display
@@ -211,27 +207,6 @@ impl DeployDriver<'_> {
         self.with_retries(async || backend.abandon(id).await)
             .await?;
         Ok(())
-    }
-
-    /// Fails if `--from` names another release than the current one.
-    async fn check_expected_release(&mut self) -> Result<(), ActionError> {
-        let Some(expected) = self.expected_release else {
-            return Ok(());
-        };
-        let backend = self.backend;
-        let listing = self
-            .with_retries(async || backend.list_releases().await)
-            .await?;
-
-        match listing.releases.first() {
-            Some(current) if current.number != expected => {
-                Err(ActionError::conflict(escape_line(&format!(
-                    "the current release is {} ({}), not {expected}: nothing was done",
-                    current.number, current.what
-                ))))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Makes one step, and collects its warnings.
@@ -507,10 +482,9 @@ fn unconfirmed_switch_advice(number: u64, change: &ReleaseChangeRequest) -> Stri
         | ReleaseChangeRequest::Promote {} => {
             format!(", and `hourhand deploy rollback --from {number}` goes back")
         }
-        ReleaseChangeRequest::Rollback { .. } => format!(
-            ", and `hourhand deploy rollback --to {number}` waits for them. Without --to, it goes \
-             further back"
-        ),
+        ReleaseChangeRequest::Rollback { .. } => {
+            format!(", and `hourhand deploy rollback --to {number}` waits for them")
+        }
         ReleaseChangeRequest::ModuleRollback { .. } => {
             ". Another rollback would go further back".into()
         }

@@ -18,7 +18,7 @@ pub(super) struct DeployReviewArgs {
     /// Fail before the switch if there is a warning, except one about how a module was built
     #[arg(long)]
     pub(super) strict: bool,
-    /// Remove handlers and schedules without a question or a warning
+    /// Confirm that the deploy may remove kinds and schedules. Without a terminal, it fails otherwise
     #[arg(long, short)]
     pub(super) yes: bool,
 }
@@ -39,31 +39,19 @@ impl DeployReviewArgs {
         }
 
         if !self.yes
-            && let Some(removals) = describe_removals(changes)
+            && let Some(removals) = changes.describe_removals()
         {
             warnings.push(format!(
-                "this removes {removals}. Jobs without a handler wait, and removed schedules make no jobs"
+                "this removes {removals}. Their jobs wait, unless a webhook's pattern takes them"
             ));
         }
         warnings
     }
 }
 
-/// Lists the removed handlers and schedules, if any, as in `handler mail, schedule nightly`.
-pub(super) fn describe_removals(changes: &ReleaseDiff) -> Option<String> {
-    let handlers = changes.removed.iter().map(|name| format!("handler {name}"));
-    let schedules = changes
-        .schedules_removed
-        .iter()
-        .map(|name| format!("schedule {name}"));
-    let removed: Vec<String> = handlers.chain(schedules).collect();
-
-    (!removed.is_empty()).then(|| removed.join(", "))
-}
-
 /// Asks whether these removals are intended.
 pub(super) async fn confirm_removals(removals: &str) -> Result<(), ActionError> {
-    let question = format!("the directory lacks {removals}. Remove from all runners? [y/N] ");
+    let question = format!("this removes {removals}. Go on? [y/N] ");
     let (sender, answer) = tokio::sync::oneshot::channel();
     // A plain thread, because after Ctrl-C the runtime would wait for a blocking task.
     std::thread::spawn(move || sender.send(ask_yes_no(&question)));

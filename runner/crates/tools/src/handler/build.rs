@@ -13,9 +13,11 @@ use hourhand_commands::context::CommandContext;
 use hourhand_commands::local::load::ModuleAndManifestPaths;
 use hourhand_commands::local::modules::build_or_find;
 use hourhand_commands::print::output::{escape_line, print_note};
+use hourhand_handlers::kinds_with_schedules;
+use hourhand_handlers::schedule::Schedule;
 use serde_json::json;
 
-use self::claims::{Claim, find_superseded, read_claims};
+use self::claims::{Claim, find_dropped, find_superseded, read_claims};
 use self::install::{Change, NewFile};
 use super::check::serving_obstacles;
 use super::checker::ModuleChecker;
@@ -59,7 +61,8 @@ pub(super) fn run(
         files.extend(own_files);
     }
 
-    let superseded = find_superseded(&claims, &read_claims(&dir), args.take_over)
+    let installed = read_claims(&dir);
+    let superseded = find_superseded(&claims, &installed, args.take_over)
         .map_err(|conflict| ActionError::conflict(format!("{conflict}; nothing was installed")))?;
     let mut changes = install::install(&dir, &files)?;
     for module in superseded {
@@ -67,6 +70,13 @@ pub(super) fn run(
     }
 
     print_changes(context, &changes);
+    let dropped = find_dropped(&claims, &installed);
+    if !dropped.is_empty() {
+        print_note(&format!(
+            "warning: this build drops {}. The jobs of a dropped kind wait, unless a webhook's pattern takes them",
+            dropped.join(", ")
+        ));
+    }
     for claim in &claims {
         for obstacle in serving_obstacles(context, &claim.file, &claim.kinds) {
             print_note(&escape_line(&format!(
@@ -110,6 +120,18 @@ fn prepare_install(
             about(refusal)
         )));
     }
+    for (kind, settings) in &checked.report.effective {
+        if let Some(reason) = settings
+            .schedule
+            .as_ref()
+            .and_then(Schedule::refusal_if_new)
+        {
+            return Err(ActionError::usage(format!(
+                "{}; nothing was installed",
+                about(&format!("the schedule of {kind}: {reason}"))
+            )));
+        }
+    }
     let grant_notes = checked
         .report
         .effective
@@ -119,6 +141,7 @@ fn prepare_install(
         print_note(&format!("warning: {}", about(warning)));
     }
 
+    let schedules = kinds_with_schedules(&checked.bytes);
     let mut files = Vec::new();
     // A webhook is its own manifest.
     if let Some(source) = &artifact.manifest
@@ -142,6 +165,7 @@ fn prepare_install(
         file: module_path,
         origin: artifact.manifest.unwrap_or(artifact.module),
         kinds: checked.report.kinds,
+        schedules,
     };
     Ok((claim, files))
 }

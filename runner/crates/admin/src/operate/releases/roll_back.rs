@@ -9,7 +9,7 @@ use hourhand_store::Store;
 
 use super::{
     BeginDeployRequest, BeginDeployResponse, DeployLockHolder, DeployStage, RunnerDeployProgress,
-    RunnerDeployState, VersionedReleasesRecord, abandon, advance, begin,
+    RunnerDeployState, abandon, advance, begin,
 };
 use crate::json::deploy_bodies::ReleaseSwitchOptions;
 use crate::operate::exit::ActionError;
@@ -29,10 +29,10 @@ pub async fn roll_back(
     by: &str,
     settings: &DeploySettings,
 ) -> Result<Vec<String>, ActionError> {
-    // A request from an outdated page must not end a deploy.
-    ensure_still_current(store, from).await?;
-
-    let request = BeginDeployRequest::new(ReleaseChangeRequest::Rollback { to: None })?;
+    let request = BeginDeployRequest {
+        from: Some(from),
+        ..BeginDeployRequest::new(ReleaseChangeRequest::Rollback { to: None })?
+    };
     if let BeginDeployResponse::Busy(DeployLockHolder { what, by, .. }) =
         begin(store, &request, by, settings).await?
     {
@@ -48,28 +48,11 @@ pub async fn roll_back(
     switched
 }
 
-async fn ensure_still_current(store: &dyn Store, from: u64) -> Result<(), ActionError> {
-    let releases = VersionedReleasesRecord::read(store)
-        .await?
-        .canaries
-        .releases;
-    let current_number = releases.current().map(|current| current.number);
-    if current_number != Some(from) {
-        return Err(ActionError::conflict(format!(
-            "release {from} is no longer the current one: nothing was done"
-        )));
-    }
-    Ok(())
-}
-
 async fn advance_until_switched(
     store: &dyn Store,
     id: u64,
     from: u64,
 ) -> Result<Vec<String>, ActionError> {
-    // A release that comes after this check makes the switch fail.
-    ensure_still_current(store, from).await?;
-
     let deadline = monotonic() + SWITCH_TIMEOUT;
     let progress = loop {
         let progress = advance(store, id, &ReleaseSwitchOptions::default()).await?;

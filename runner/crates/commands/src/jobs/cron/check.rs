@@ -77,17 +77,19 @@ pub(super) fn run(
     let file = path.display().to_string();
     let now_ms = clock::wall_ms();
 
-    let mut items = Vec::new();
-    for (name, schedule) in &parsed.schedules {
-        if let Some(schedule) = schedule {
-            items.push(CheckedScheduleOut::new(name, schedule, now_ms)?);
-        }
-    }
-    let errors: Vec<_> = parsed
+    let mut errors: Vec<_> = parsed
         .errors
         .iter()
         .map(|(_, error)| error.replacen(SCHEDULES_FILE, &file, 1))
         .collect();
+    let mut items = Vec::new();
+    for (name, schedule) in &parsed.schedules {
+        let Some(schedule) = schedule else { continue };
+        match schedule.refusal_if_new() {
+            Some(reason) => errors.push(format!("{file}: {name}: {reason}")),
+            None => items.push(CheckedScheduleOut::new(name, schedule, now_ms)?),
+        }
+    }
     let answer = CronCheckOut {
         file,
         ok: errors.is_empty(),

@@ -281,3 +281,30 @@ fn a_loading_module_reserves_its_new_kind_but_a_loading_candidate_does_not() {
         [Name::new("x").unwrap()].into()
     );
 }
+
+#[test]
+fn a_dropped_kind_is_reserved_while_a_file_with_unknown_kinds_is_broken() {
+    let mut dir = SeveralModulesFixture::serving(&[("a", "ax")]);
+    let x = Name::new("x").unwrap();
+    dir.install(&[("a", "a"), ("b", "b")]);
+    let manifest = dir.new_file();
+    let files = dir.files.get_mut("b").unwrap();
+    files.manifest = manifest;
+    files.manifest_text = "timeout = '1s'".to_owned();
+    dir.scan_after(1);
+
+    dir.finish_load("a");
+    let failure = ModuleLoadOutcome::Failed {
+        sha256: "aa".to_owned(),
+        error: refused(),
+    };
+    dir.end_load("b", failure);
+    dir.scan_after(60);
+    assert_eq!(dir.module_of("x"), None);
+    assert!(dir.choose().reserved_kinds.contains(&x));
+
+    dir.files.remove("b");
+    dir.scan_after(60);
+    dir.scan_after(60);
+    assert!(!dir.choose().reserved_kinds.contains(&x));
+}

@@ -7,7 +7,8 @@ use hourhand_store::{ScheduleChange, StoredSchedule};
 
 use super::*;
 use crate::schedule::{
-    MissedSlotPolicy, OverlapPolicy, ScheduleOrigin, ScheduleSlot, ScheduleSlotJobState,
+    MissedSlotPolicy, OverlapPolicy, ScheduleFileDeclaration, ScheduleOrigin, ScheduleSlot,
+    ScheduleSlotJobState,
 };
 
 const START: u64 = 1_790_000_000_000;
@@ -221,6 +222,42 @@ fn change_after_an_outage_still_catches_up_missed_slots() {
             store.tick(now, true);
             assert_eq!(store.run_seconds(), expected, "{missed:?} {away_is_known}");
         }
+    }
+}
+
+#[test]
+fn missed_applies_to_a_schedule_that_returns_to_the_files_within_a_day() {
+    const DAY_S: u64 = 86_400;
+    let origin = ScheduleOrigin::Declared(ScheduleFileDeclaration {
+        file: "a.wasm".to_owned(),
+        runner: "r".to_owned(),
+        upheld: Vec::new(),
+        left_ms: None,
+        dropped_ms: None,
+    });
+
+    for (missed, back_s, may_catch_up, expected) in [
+        (MissedSlotPolicy::All, 9, true, &[2, 4, 6, 8, 10][..]),
+        (MissedSlotPolicy::Once, 9, true, &[2, 8, 10]),
+        (MissedSlotPolicy::Skip, 9, true, &[2, 10]),
+        (MissedSlotPolicy::All, 9, false, &[2, 10]),
+        (MissedSlotPolicy::All, DAY_S + 9, true, &[2, DAY_S + 10]),
+    ] {
+        let every_two = schedule("@every 2s", missed);
+        let mut store = FakeScheduleStore::new(every_two.clone());
+        store.tick(START + 3_000, true);
+        let declared = ScheduleRecord {
+            origin: origin.clone(),
+            ..store.record()
+        };
+        store.apply(declared.drop_from_files(&store.stored, START + 3_000));
+
+        let back_ms = START + back_s * 1_000;
+        let new = ScheduleRecord::new(every_two, origin.clone(), back_ms);
+        let change = new.return_to_files(&store.record(), &store.stored, may_catch_up, back_ms);
+        store.apply(change.expect("known"));
+        store.tick(back_ms + 1_000, true);
+        assert_eq!(store.run_seconds(), expected, "{missed:?} at {back_s}");
     }
 }
 

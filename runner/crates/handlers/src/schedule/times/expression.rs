@@ -144,6 +144,10 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
             format!("expected minutes, hours or days, as in \"rate(5 minutes)\", got {text:?}")
         });
     }
+    // Other schedulers mean local midnight, and an interval would count in UTC.
+    if text.eq_ignore_ascii_case("every day") {
+        return Ok("@daily".to_owned());
+    }
     if let Some(every) = translate_interval(text) {
         return Ok(every);
     }
@@ -304,7 +308,7 @@ fn translate_interval(text: &str) -> Option<String> {
 
     match words[..] {
         [first, word] if is_every(first) => match unit_letter(word) {
-            // Other schedulers mean local midnight, and an interval counts in UTC.
+            // `every day` is no interval.
             Some('d') => None,
             Some(letter) => Some(format!("@every 1{letter}")),
             // In fugit, `1M` is a month.

@@ -93,7 +93,13 @@ impl CronPattern {
             .year(Year::Optional)
             .fixed_time_rule(FixedTimeRule::NoWildcard)
             .build();
-        let cron = parser.parse(&fields.join(" ")).ok()?;
+        let mut cron = parser.parse(&fields.join(" ")).ok()?;
+
+        // All hours, as in `0-23`, go on in real time like `*`.
+        if fields.len() >= 5 && cron.pattern.hours.values().len() == 24 {
+            fields[day_index - 1] = "*";
+            cron = parser.parse(&fields.join(" ")).ok()?;
+        }
 
         Some(Self {
             cron,

@@ -29,6 +29,19 @@ fn slots(cron: &str, tz: &str, from: &str, count: usize) -> Vec<String> {
 fn expressions_yield_the_expected_slots() {
     let new_york = "America/New_York";
     for (cron, tz, from, expected) in [
+        (
+            "every day",
+            new_york,
+            "2026-01-01T12:00:00Z",
+            "2026-01-02T05:00Z 2026-01-03T05:00Z",
+        ),
+        // The hour from 01:00 comes twice.
+        (
+            "15 0-23 * * *",
+            new_york,
+            "2026-11-01T05:00:00Z",
+            "2026-11-01T05:15Z 2026-11-01T06:15Z 2026-11-01T07:15Z",
+        ),
         // Clocks go forward: a fixed time in the gap counts right after it, and others go on in real time.
         (
             "30 2 * * *",
@@ -265,7 +278,6 @@ fn invalid_expression_or_zone_names_the_key() {
             "5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got 4",
         ),
         ("* * * * * * *", "UTC", "got 7"),
-        ("every day", "UTC", r#""2 4 * * *" every day"#),
         ("every 2 months", "UTC", "seconds, minutes, hours or days"),
         ("every 1M", "UTC", "seconds, minutes, hours or days"),
         ("PT15M", "UTC", r#""every 30 minutes""#),

@@ -52,6 +52,15 @@ warnings.extend(uneven_step_warnings(&fields));
         warnings
     }
 
+    /// Why a new schedule may not have these times. Stored ones keep working, with a warning.
+    pub fn refusal_if_new(&self) -> Option<String> {
+        let fields: Vec<&str> = self.text.split_whitespace().collect();
+        if fields.len() <= WEEKDAY {
+            return None;
+        }
+        quartz_weekday_conflict(&fields)
+    }
+
     /// The next time that a clock change skips or repeats. With `*` in the time, users expect real time.
     fn clock_change_warning(
         &self,
@@ -61,7 +70,9 @@ warnings.extend(uneven_step_warnings(&fields));
         until_ms: Option<u64>,
     ) -> Option<String> {
         let is_fixed = pattern.is_fixed_time();
-        if !is_fixed && fields.get(..DAY)?.iter().any(|field| field.contains('*')) {
+        let has_all_hours = pattern.cron.pattern.hours.values().len() == 24;
+        if has_all_hours || !is_fixed && fields.get(..DAY)?.iter().any(|field| field.contains('*'))
+        {
             return None;
         }
 
@@ -155,6 +166,13 @@ fn weekday_numbering_warning(fields: &[&str]) -> Option<String> {
              for the second"
         ));
     }
+
+    quartz_weekday_conflict(fields)
+}
+
+/// Describes a weekday's number that means another day in Quartz.
+fn quartz_weekday_conflict(fields: &[&str]) -> Option<String> {
+    let field = fields[WEEKDAY];
 
     // Quartz rejects weekdays without `?` as the day, and the weekday 0.
     if fields[DAY] != "?" {

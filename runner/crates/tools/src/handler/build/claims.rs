@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use hourhand_core::names::Name;
-use hourhand_handlers::{kinds_of_file, served_stem};
+use hourhand_handlers::{kinds_of_file, kinds_with_schedules, served_stem};
 use hourhand_sandbox::HandlerFileFormat;
 
 /// The name and the kinds that a handler takes in the handlers directory.
@@ -16,6 +16,8 @@ pub(super) struct Claim {
     /// The user's file, for messages.
     pub(super) origin: PathBuf,
     pub(super) kinds: Vec<Name>,
+    /// The kinds for which its module declares a schedule.
+    pub(super) schedules: Vec<Name>,
     pub(super) is_pinned: bool,
 }
 
@@ -42,6 +44,7 @@ pub(super) fn read_claims(dir: &Path) -> Vec<Claim> {
                 file,
                 origin,
                 kinds,
+                schedules: kinds_with_schedules(&fs::read(&module).unwrap_or_default()),
                 is_pinned: pin.exists(),
             });
         }
@@ -88,6 +91,29 @@ pub(super) fn find_superseded(
     Ok(superseded)
 }
 
+/// What the handlers directory loses when the built handlers replace their files, such as `kind mail`.
+pub(super) fn find_dropped(built: &[Claim], installed: &[Claim]) -> Vec<String> {
+    let has_own_file = |old: &&Claim| built.iter().any(|new| new.file == old.file);
+    let is_taken_over = |old: &&Claim| old.is_superseded_by(built);
+    let (replaced, staying): (Vec<_>, Vec<_>) = installed
+        .iter()
+        .partition(|old| has_own_file(old) || is_taken_over(old));
+    let remaining = || built.iter().chain(staying.iter().copied());
+
+    let mut dropped = Vec::new();
+    for old in replaced {
+        for kind in &old.kinds {
+            if !remaining().any(|claim| claim.kinds.contains(kind)) {
+                dropped.push(format!("kind {kind}"));
+            }
+            if old.has_schedule(kind) && !remaining().any(|claim| claim.has_schedule(kind)) {
+                dropped.push(format!("schedule {kind}"));
+            }
+        }
+    }
+    dropped
+}
+
 /// A pin belongs to a name. A kind that leaves it would lose its rollback, and one that joins it would have no handler.
 fn check_pins(old: &Claim, new: &Claim) -> Result<(), String> {
     if old.file != new.file
@@ -117,6 +143,10 @@ impl Claim {
         ))
     }
 
+    fn has_schedule(&self, kind: &Name) -> bool {
+        self.kinds.contains(kind) && self.schedules.contains(kind)
+    }
+
     fn shared_kind(&self, other: &Self) -> Option<&Name> {
         self.kinds.iter().find(|kind| other.kinds.contains(kind))
     }
@@ -137,7 +167,7 @@ impl Claim {
 mod tests {
     use super::*;
 
-    /// Each word is a file and its kinds of one letter. The file `pinned.wasm` has a pin.
+    /// Each word is a file and its kinds of one letter. The file `pinned.wasm` has a pin, and the kind `s` a schedule.
     fn claims(text: &str) -> Vec<Claim> {
         let claim = |word: &str| {
             let (file, kinds) = word.split_once('=').expect("a pair");
@@ -148,10 +178,27 @@ mod tests {
                     .chars()
                     .map(|kind| Name::new(&kind.to_string()).expect("a name"))
                     .collect(),
+                schedules: vec![Name::new("s").expect("a name")],
                 is_pinned: file == "pinned.wasm",
             }
         };
         text.split(' ').map(claim).collect()
+    }
+
+    #[test]
+    fn a_kind_is_dropped_unless_it_moves() {
+        for (installed, built, expected) in [
+            (
+                "x.wasm=abs y.wasm=c",
+                "x.wasm=a",
+                "kind b, kind s, schedule s",
+            ),
+            ("x.wasm=abs", "x.wasm=a y.wasm=bs", ""),
+            ("all.wasm=as", "x.wasm=a y.wasm=s", ""),
+        ] {
+            let dropped = find_dropped(&claims(built), &claims(installed));
+            assert_eq!(dropped.join(", "), expected, "{installed} to {built}");
+        }
     }
 
     #[test]
