@@ -27,9 +27,7 @@ local function enqueue_children(item, call, outbox, sequence)
   local function rid_in(class, id)
     local number = string.match(id, '~(%d+)$') or string.match(id, '^%d+')
     local rid = string.sub(string.rep('0', 14) .. number, -14)
-    local text = redis.call('HGET', KEY.jobs, rid)
-    local job = text and record_parse(rid, text)
-    return job and job.queue == class.place.queue and is_called(job, id) and rid
+    return rid_named(class.place.queue, id, rid)
   end
 
   -- Whether the completed job was enqueued by the job `field`, by its metadata (runner/crates/core/src/effects.rs).

@@ -2,6 +2,7 @@
 -- gets a stand-in: see runner/crates/store/src/work/stand_ins.rs.
 --- @include clock
 --- @include metadata
+--- @include member
 --- @include record
 --- @include holders
 --- @include repeats
@@ -13,8 +14,6 @@
 -- and the sequence must be written. `contested` also has its `due` and `on_conflict`, `order` if one is reserved for it, and
 -- `is_conflict` if that is already certain.
 local function enqueue_contested(contested, lanes_by_name)
-  local PARTS = { h = 1, n = 2, l = 3 }
-
   local key_lines, wanted = new_key_lines(), record_parse('', contested.record)
   local kind, payload = kind_and_payload(contested.record)
   local lane, meta = lanes_by_name[wanted.queue .. ':' .. wanted.kind], meta_in(wanted.options)
@@ -22,7 +21,7 @@ local function enqueue_contested(contested, lanes_by_name)
 
   local function enqueue(id, options, due_ms, rule)
     local job = {
-      lane = lane, id = id, part = PARTS[wanted.priority], max = wanted.max, options = options, payload = payload, on_conflict = rule,
+      lane = lane, id = id, part = part_of(wanted.priority, 0), max = wanted.max, options = options, payload = payload, on_conflict = rule,
       accepted = wanted.enqueued, due = due_ms, own = true, is_follow_up = true, order = contested.order,
       batch = meta_value(meta, 'hourhand.batch'),
       gate = kind ~= wanted.kind and key_lines.gate_in(lane.queue, lane.name, meta) or nil,

@@ -14,9 +14,7 @@
 local answers = {}
 while arguments.remain() do
   local rid, session, token, attempt, journal = arguments.texts(5)
-  local text = redis.call('HGET', KEY.running, rid)
-  local lease = text and lease_parse(rid, text)
-  if lease and lease.session == session and lease.token == token then
+  if held_lease(rid, session, token) then
     journal_put(rid, attempt, NOW_TEXT, journal)
     answers[#answers + 1] = 'D'
   else

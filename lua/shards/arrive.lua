@@ -68,8 +68,7 @@ local function owner_here(job, field)
   local number = not value and (string.match(job.id, '~(%d+)$') or string.match(job.id, '^(%d+)%-%w%w%w%w%w$'))
   if number then
     local rid = string.sub(string.rep('0', 14) .. number, -14)
-    local named = record_parse(rid, redis.call('HGET', KEY.jobs, rid) or '')
-    value = named and named.queue == job.queue and is_called(named, job.id) and rid
+    value = rid_named(job.queue, job.id, rid)
     if value and string.find(job.id, '~', 1, true) then
       return { rid = rid }
     end

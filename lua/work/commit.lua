@@ -52,17 +52,10 @@ end
 
 local call = commit_read(arguments)
 
--- The lease, if the completion's session and token hold it.
-local function lease_of(item)
-  local text = redis.call('HGET', KEY.running, item.rid)
-  local lease = text and lease_parse(item.rid, text)
-  return lease and lease.session == item.session and lease.token == item.token and lease
-end
-
 -- Everything that may be refused is refused before the first write.
 local function check_call()
   for n, item in ipairs(call.completions) do
-    local lease = lease_of(item)
+    local lease = held_lease(item.rid, item.session, item.token)
     if lease and (lease.queue ~= item.lane.queue or lease.kind ~= item.lane.kind) then
       fail('HOURHAND_INVALID', 'settlement ' .. (n - 1) .. ' of another lane than its job has')
     end
@@ -178,7 +171,7 @@ local function commit_all()
   -- The answers of this call by lease, because a removed job keeps no trace.
   local answers, notes, told, volatile, stale = {}, {}, {}, false, 0
   for n, item in ipairs(call.completions) do
-    local lease, owner = lease_of(item), item.rid .. ' ' .. item.session .. ' ' .. item.token
+    local lease, owner = held_lease(item.rid, item.session, item.token), item.rid .. ' ' .. item.session .. ' ' .. item.token
     local values, why
     if lease then
       values, why = judge_state(item)

@@ -24,11 +24,10 @@ while arguments.remain() do
   local lane = lanes[arguments.number()]
   local target = lanes[arguments.number()]
   local rid, session, token, before_id, after_times = arguments.texts(5)
-  local text, record = redis.call('HGET', KEY.running, rid), redis.call('HGET', KEY.jobs, rid)
-  local lease = text and lease_parse(rid, text)
+  local lease, record = held_lease(rid, session, token), redis.call('HGET', KEY.jobs, rid)
   local is_readable = string.find(record or '', '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31[^\31]*\31')
-  if lease and is_readable and lease.session == session and lease.token == token and lease.kind == lane.kind
-    and lease.queue == lane.queue and redis.call('HGET', KEY.recalls, rid) ~= recall_text(lease, 'c') then
+  if lease and is_readable and lease.kind == lane.kind and lease.queue == lane.queue
+    and redis.call('HGET', KEY.recalls, rid) ~= recall_text(lease, 'c') then
     local new = record_changed(record, { head = before_id, options = string.sub(after_times, 2, -2) })
     hset(KEY.jobs, rid, new)
     hdel(KEY.running, rid)

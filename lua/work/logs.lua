@@ -61,9 +61,8 @@ end
 
 while arguments.remain() do
   local rid, session, token, attempt, log, progress = arguments.texts(6)
-  local text = redis.call('HGET', KEY.running, rid)
-  local lease = text and lease_parse(rid, text)
-  if lease and lease.session == session and lease.token == token then
+  local lease = held_lease(rid, session, token)
+  if lease then
     write(lease, attempt, log, progress)
     answers[#answers + 1] = 'D'
   else
