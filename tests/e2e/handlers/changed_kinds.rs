@@ -148,7 +148,7 @@ fn a_deploy_over_http_removes_a_kind_or_a_schedule_only_with_yes() {
     deploy(&["moved"], 0, &[]);
     assert_each_second_has_run_once(&here, "tick");
 
-    let removals = "this removes kind mail (3 jobs wait), schedule tick";
+    let removals = "this removes kind mail (3 waiting jobs), schedule tick";
     deploy(&["less"], 4, &[removals]);
     deploy(&["less", "--canary", "10"], 4, &[removals]);
     deploy(&["less", "--dry-run", "--strict"], 1, &[removals]);

@@ -245,7 +245,7 @@ fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
         &[&both[..], &[("schedules.toml", &second)]].concat(),
     );
     run(
-        "deploy one",
+        "deploy one --yes",
         0,
         &["this machine: hook.toml: webhook.url: 127.0.0.1 is not public"],
     );

@@ -180,7 +180,7 @@ fn a_dry_run_and_a_strict_deploy_with_warnings_change_nothing() {
     let warnings = [
         "runner only: ",
         "no handler has the kind report",
-        "this removes kind report (1 job waits)",
+        "this removes kind report (1 waiting job)",
     ];
     assert!(run(&here, "deploy two --dry-run", 0, &warnings).contains("REMOVED: report\ndry run"));
     run(&here, "deploy two", 4, &[warnings[2], "add --yes"]);
@@ -236,7 +236,7 @@ fn a_terminal_asks_before_removals_and_blocks_no_other_deploy() {
             .contains("release 1 is current")
     );
     for (answer, result) in [
-        ("\n", "nothing was removed"),
+        ("\n", "nothing was deployed"),
         ("\x03", "interrupted"),
         ("y\n", "release 2 is"),
     ] {
@@ -262,7 +262,7 @@ fn a_terminal_asks_before_removals_and_blocks_no_other_deploy() {
         terminal.wait().expect("it ends");
         let shown = String::from_utf8_lossy(&shown);
         assert!(
-            shown.contains("removes kind report (no job waits), schedule yearly")
+            shown.contains("removes kind report (no waiting jobs), schedule yearly")
                 && shown.contains(result),
             "{shown}"
         );

@@ -144,7 +144,7 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
             ("schedules.toml", &schedules(&new)),
         ],
     );
-    ci.ok(&["deploy", "set"]);
+    ci.ok(&["deploy", "set", "--yes"]);
 
     let versions = || {
         let keys = ["/sha256", "/serves", "/pinned", "/in_folder", "/before"];

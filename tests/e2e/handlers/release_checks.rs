@@ -254,10 +254,10 @@ fn no_check_stops_a_start_a_rollback_or_a_fix(on: StoreKind) {
         0,
         &["every job with a changed statement"],
     );
-    run(&here, "deploy handlers", 0, &[]);
+    run(&here, "deploy handlers --yes", 0, &[]);
     run(&here, "deploy rollback --to 1", 0, &["release 4 serves"]);
     run(&here, "handler pin h0", 0, &[]);
-    run(&here, "deploy handlers", 0, &["release 6 serves"]);
+    run(&here, "deploy handlers --yes", 0, &["release 6 serves"]);
 }
 
 #[test]

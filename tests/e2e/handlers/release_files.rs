@@ -391,7 +391,7 @@ fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
             "timed",
             &[("a.wasm", &echo), ("schedules.toml", text.as_bytes())],
         );
-        here.ok(&["deploy", "timed"]);
+        here.ok(&["deploy", "timed", "--yes"]);
     }
     let _runner = store_runner(&here, "full");
     let has = |words: &str| here.ok(&["cron", "list"]).contains(words);

@@ -45,8 +45,10 @@ pub(crate) struct HandlersDirTracker {
     removed: Vec<PathBuf>,
     /// The promotions of names without files. They hold again if the same module comes back, as in a deploy that deletes first.
     promotions_without_files: BTreeMap<String, PromotedVersionLoadState>,
-    /// The kinds that modules serve, and those that they have dropped while a file with unknown kinds doesn't load.
-    recent_kinds: BTreeSet<Name>,
+    /// The kinds that modules served at the last choice.
+    served_kinds: BTreeSet<Name>,
+    /// The kinds that modules have dropped, perhaps for a file whose kinds are unknown because it doesn't load.
+    moving_kinds: BTreeSet<Name>,
 }
 
 impl HandlersDirTracker {
@@ -63,7 +65,8 @@ impl HandlersDirTracker {
             is_scanned: false,
             removed: Vec::new(),
             promotions_without_files: BTreeMap::new(),
-            recent_kinds: BTreeSet::new(),
+            served_kinds: BTreeSet::new(),
+            moving_kinds: BTreeSet::new(),
         }
     }
 

@@ -40,6 +40,16 @@ pub fn parse(text: &str, is_webhook: bool) -> Result<Name, KindPatternError> {
     Name::new(name).map_err(KindPatternError::InvalidName)
 }
 
+/// An entry of `kinds` as a manifest has it.
+pub fn format(served: &Name) -> String {
+    let wildcard = if served.as_str().ends_with('.') {
+        "*"
+    } else {
+        ""
+    };
+    format!("{served}{wildcard}")
+}
+
 /// Whether `served` is this kind, or a pattern that covers it.
 pub fn covers(served: &Name, kind: &str) -> bool {
     let served = served.as_str();

@@ -167,9 +167,9 @@ impl Schedule {
         )
     }
 
-    /// Why this schedule may not be added, unless the store has its expression already.
-    pub fn refusal_if_new(&self) -> Option<String> {
-        self.times().ok()?.refusal_if_new()
+    /// See [`ScheduleTimes::ambiguous_weekday`].
+    pub fn ambiguous_weekday(&self) -> Option<String> {
+        self.times().ok()?.ambiguous_weekday()
     }
 
     /// The warnings about the schedule's times and settings.

@@ -216,7 +216,8 @@ pub async fn begin(
         let releases = &mut record.canaries.releases;
         let mut changes = ReleaseDiff::between(releases.current(), &release, &sets);
         check_planned_release(store, request, releases.current(), &release, &sets).await?;
-        decisions::check_removals(store, request, &release, &sets, &mut changes).await?;
+        decisions::count_waiting_jobs(store, &release, &sets, &mut changes).await?;
+        decisions::check_removals(request, &release, &changes)?;
 
         releases.pending = Some(PendingRelease {
             release,

@@ -164,7 +164,7 @@ pub async fn add(
             .map_err(ActionError::usage)?;
 
         let is_stored = current.is_some_and(|(_, record)| record.schedule.cron == schedule.cron);
-        if !is_stored && let Some(reason) = times.refusal_if_new() {
+        if !is_stored && let Some(reason) = times.ambiguous_weekday() {
             return Err(ActionError::usage(reason));
         }
 

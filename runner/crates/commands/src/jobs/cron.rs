@@ -418,16 +418,16 @@ fn check_nothing_is_dropped(
     schedule: &Schedule,
 ) -> Result<(), ActionError> {
     // A file's schedule is refused anyway, and that of a bound token only loses its name.
-    let is_changed = matches!(existing.origin, ScheduleOrigin::Added { .. })
+    let will_be_replaced = matches!(existing.origin, ScheduleOrigin::Added { .. })
         && !existing.is_removed()
         && !existing.schedule.yields_to(schedule);
     let dropped = unparsed.dropped_keys(&existing.schedule, schedule);
-    if !is_changed || dropped.is_empty() {
+    if !will_be_replaced || dropped.is_empty() {
         return Ok(());
     }
 
     Err(ActionError::conflict(format!(
-        "schedule {name} would lose its {}: repeat what `hourhand cron show {name}` prints, or add --replace",
+        "schedule {name} would lose its {}: repeat the options that `hourhand cron show {name}` prints, or add --replace",
         dropped.join(", ")
     )))
 }

@@ -77,6 +77,8 @@ type IsStoppingBySession = BTreeMap<String, bool>;
 struct ScheduleFromFile {
     schedule: Schedule,
     file: String,
+    /// The kinds of that file, if it is a module.
+    kinds: Vec<Name>,
     /// The file's modification time, or the time of its release.
     file_ms: u64,
 }
@@ -186,6 +188,7 @@ impl DeclaredScheduleSyncer {
             let entry = schedule.clone().map(|schedule| ScheduleFromFile {
                 schedule,
                 file: SCHEDULES_FILE.to_owned(),
+                kinds: Vec::new(),
                 file_ms: file.changed_ms,
             });
             entries.insert(name.clone(), entry);
@@ -330,7 +333,7 @@ impl DeclaredScheduleSyncer {
         for (stored, record) in records {
             let changes_before = diff.changes.len();
             if record.is_removed() {
-                self.compare_removed(&mut diff, stored, record, records, now_ms);
+                self.compare_removed(&mut diff, stored, record, now_ms);
             } else if context.overrides_later_release || !self.is_from_later_release(record) {
                 self.compare_existing(&mut diff, stored, record, context);
             }
@@ -353,14 +356,12 @@ impl DeclaredScheduleSyncer {
         diff: &mut ScheduleSyncDiff,
         stored: &StoredSchedule,
         record: &ScheduleRecord,
-        all_records: &[(&StoredSchedule, ScheduleRecord)],
         now_ms: u64,
     ) {
         let name = &stored.name;
         if let Some(Some(entry)) = self.entries.get(name) {
-            let may_catch_up = !self.was_renamed(record, all_records);
             let new = self.new_record(entry.clone(), now_ms);
-            let change = new.return_to_files(record, stored, may_catch_up, now_ms);
+            let change = new.return_to_files(record, stored, now_ms);
             diff.changes.extend(change);
             diff.added.push(name.clone());
         } else if !record.has_state_to_keep(now_ms) {
@@ -503,6 +504,7 @@ impl DeclaredScheduleSyncer {
             let mut declared = declared.clone();
             if newest.is_some_and(|runner| runner.session == self.this_runner.session) {
                 declared.file = entry.file;
+                declared.kinds = entry.kinds;
             }
 
             diff.changes
@@ -572,6 +574,7 @@ impl DeclaredScheduleSyncer {
     ) -> ScheduleOrigin {
         ScheduleOrigin::Declared(ScheduleFileDeclaration {
             file: entry.file.clone(),
+            kinds: entry.kinds.clone(),
             runner: self.this_runner.runner.clone(),
             upheld: runners,
             left_ms: None,
@@ -617,17 +620,25 @@ async fn read_module_schedules(
     let mut modules = Vec::new();
     for (_, handler) in snapshot.handlers() {
         if let Some(schedule) = &handler.schedule {
-            modules.push((handler.kind.clone(), schedule.clone(), handler.file.clone()));
+            let declared = handler.module.declared().iter();
+            let kinds = declared.map(|metadata| metadata.kind.clone()).collect();
+            modules.push((
+                handler.kind.clone(),
+                schedule.clone(),
+                handler.file.clone(),
+                kinds,
+            ));
         }
     }
 
     // A network file system may block for any time.
     let reading = tokio::task::spawn_blocking(move || {
         let mut entries = BTreeMap::new();
-        for (kind, schedule, path) in modules {
+        for (kind, schedule, path, kinds) in modules {
             let entry = ScheduleFromFile {
                 schedule,
                 file: file_name(&path),
+                kinds,
                 file_ms: release_ms.or_else(|| modified_ms(&path)).unwrap_or(0),
             };
             entries.insert(kind, Some(entry));

@@ -24,6 +24,9 @@ use crate::which_serves::{
 };
 use crate::{HandlerStatus, SHORT_HASH_LEN, VersionPinStatus};
 
+/// A file that has been broken for longer belongs to an earlier deploy, in milliseconds.
+const DEPLOY_MS_MAX: u64 = 120_000;
+
 /// The state of a module's candidate file, such as `charge.next.wasm`.
 #[derive(Default)]
 struct CandidateLoadState {
@@ -91,8 +94,9 @@ impl HandlersDirTracker {
             ignored.extend(entry.ignored_file(path));
         }
 
-        let mut reserved_kinds = self.kinds_of_waiting_files(&decision, now);
-        reserved_kinds.extend(self.kinds_that_may_have_moved(&chosen, now));
+        let mut reserved_kinds = self.kinds_of_unloaded_files(&decision, now);
+        self.update_moving_kinds(&chosen, now, wall_ms);
+        reserved_kinds.extend(self.moving_kinds.iter().cloned());
 
         HandlersSnapshotInput {
             chosen,
@@ -104,7 +108,7 @@ impl HandlersDirTracker {
     }
 
     /// The kinds of the files that are loading or broken, as far as they are known.
-    fn kinds_of_waiting_files(
+    fn kinds_of_unloaded_files(
         &self,
         decision: &KindToModuleAssignment,
         now: Monotonic,
@@ -126,12 +130,13 @@ impl HandlersDirTracker {
         kinds
     }
 
-    /// The kinds that modules have dropped while a file doesn't load that may have any kind.
-    fn kinds_that_may_have_moved(
+    /// A dropped kind is moving if a new file may have any kind, and until that file loads.
+    fn update_moving_kinds(
         &mut self,
         chosen: &[Option<ModuleVersionToServe>],
         now: Monotonic,
-    ) -> BTreeSet<Name> {
+        wall_ms: u64,
+    ) {
         let served: BTreeSet<Name> = chosen
             .iter()
             .flatten()
@@ -140,16 +145,23 @@ impl HandlersDirTracker {
             .cloned()
             .collect();
 
-        let mut dropped = BTreeSet::new();
-        if self
-            .iter()
-            .any(|(path, entry)| entry.may_have_any_kind(path, now))
-        {
-            dropped = &self.recent_kinds - &served;
+        let mut has_unknown_file = false;
+        let mut has_new_unknown_file = false;
+        for (path, entry) in self.iter() {
+            if entry.may_have_any_kind(path, now) {
+                let problem = entry.module.problem(now);
+                has_unknown_file = true;
+                has_new_unknown_file |=
+                    problem.is_none_or(|problem| wall_ms < problem.since_ms + DEPLOY_MS_MAX);
+            }
         }
-        self.recent_kinds = served;
-        self.recent_kinds.extend(dropped.iter().cloned());
-        dropped
+
+        if has_new_unknown_file {
+            self.moving_kinds.append(&mut self.served_kinds);
+        }
+        self.moving_kinds
+            .retain(|kind| has_unknown_file && !served.contains(kind));
+        self.served_kinds = served;
     }
 
     /// Pairs each module with its manifest.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{ModuleSourceSetIds, Release};
 use super::set::{HandlerSetsById, ModuleIndexEntry};
+use crate::patterns::{self, covers};
 
 /// How a release differs from the previous one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -70,6 +71,21 @@ impl ReleaseDiff {
         };
         let old_candidates = current.iter().flat_map(|current| current.candidates.keys());
 
+        // A webhook may widen its patterns.
+        let mut kinds_removed = lost_names(current, next, |release| kinds_of(release, sets));
+        kinds_removed.retain(|kind| {
+            let still_covers = |module: &ModuleIndexEntry| {
+                module
+                    .kinds
+                    .iter()
+                    .any(|served| served != kind && covers(served, kind.as_str()))
+            };
+            !before.iter().any(|(name, old)| {
+                old.kinds.contains(kind) && after.get(name).is_some_and(still_covers)
+            })
+        });
+        let schedules_removed = lost_names(current, next, |release| schedules_of(release, sets));
+
         Self {
             added: filter_names(after.keys(), |name| !before.contains_key(name)),
             changed: filter_names(after.keys(), |name| {
@@ -78,7 +94,7 @@ impl ReleaseDiff {
                     .is_some_and(|old| old.version() != after[name].version())
             }),
             removed: filter_names(before.keys(), |name| !after.contains_key(name)),
-            kinds_removed: lost_names(current, next, |release| kinds_of(release, sets)),
+            kinds_removed: kinds_removed.iter().map(patterns::format).collect(),
             waiting_jobs: BTreeMap::new(),
             pinned: filter_names(next.pins.keys(), |name| {
                 deployed.get(name).map(ModuleIndexEntry::version)
@@ -99,7 +115,7 @@ impl ReleaseDiff {
                 .filter(|name| !old_schedules.contains(*name))
                 .map(Name::to_string)
                 .collect(),
-            schedules_removed: lost_names(current, next, |release| schedules_of(release, sets)),
+            schedules_removed: schedules_removed.iter().map(Name::to_string).collect(),
             unchanged: current.is_some_and(|current| current.definition() == next.definition()),
         }
     }
@@ -139,15 +155,15 @@ impl ReleaseDiff {
         lines
     }
 
-    /// Lists the removed kinds and schedules, if any, as in `kind mail (3 jobs wait), schedule nightly`.
+    /// Lists the removed kinds and schedules, if any, as in `kind mail (3 waiting jobs), schedule nightly`.
     pub fn describe_removals(&self) -> Option<String> {
         let mut removed = Vec::new();
         for kind in &self.kinds_removed {
             removed.push(match self.waiting_jobs.get(kind) {
                 None => format!("kind {kind}"),
-                Some(0) => format!("kind {kind} (no job waits)"),
-                Some(1) => format!("kind {kind} (1 job waits)"),
-                Some(jobs) => format!("kind {kind} ({jobs} jobs wait)"),
+                Some(0) => format!("kind {kind} (no waiting jobs)"),
+                Some(1) => format!("kind {kind} (1 waiting job)"),
+                Some(jobs) => format!("kind {kind} ({jobs} waiting jobs)"),
             });
         }
         for name in &self.schedules_removed {
@@ -182,12 +198,7 @@ fn schedules_of(release: &Release, sets: &HandlerSetsById) -> BTreeSet<Name> {
         names.extend(set.schedule_names.iter().cloned());
     }
     for module in release.modules(sets).unwrap_or_default().into_values() {
-        names.extend(
-            module
-                .schedules
-                .into_iter()
-                .filter(|kind| module.kinds.contains(kind)),
-        );
+        names.extend(module.schedules);
     }
     names
 }
@@ -198,9 +209,9 @@ fn lost_names(
     current: Option<&Release>,
     next: &Release,
     names_of: impl Fn(&Release) -> BTreeSet<Name>,
-) -> Vec<String> {
+) -> BTreeSet<Name> {
     let Some(current) = current else {
-        return Vec::new();
+        return BTreeSet::new();
     };
     let mut lost = &names_of(current) - &names_of(next);
 
@@ -213,7 +224,7 @@ fn lost_names(
         eventual.promote(|_| true);
         lost.extend(&names_of(&without_pins(current)) - &names_of(&eventual));
     }
-    lost.iter().map(Name::to_string).collect()
+    lost
 }
 
 fn filter_names<'a>(

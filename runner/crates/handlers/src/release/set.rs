@@ -111,7 +111,7 @@ pub struct ModuleIndexEntry {
     /// Those of them that have steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Name>,
-    /// The kinds for which the module declares a schedule. Only those in `kinds` fire.
+    /// Those of them that have a schedule.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<Name>,
 }

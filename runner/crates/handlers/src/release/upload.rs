@@ -107,7 +107,7 @@ impl HandlerSetUpload {
 
         let mut refused = Vec::new();
         for (name, schedule) in file.schedules {
-            if let Some(reason) = schedule.and_then(|schedule| schedule.refusal_if_new()) {
+            if let Some(reason) = schedule.and_then(|schedule| schedule.ambiguous_weekday()) {
                 refused.push(format!("{SCHEDULES_FILE}: {name}: {reason}"));
             }
         }
@@ -115,7 +115,7 @@ impl HandlerSetUpload {
             for handler in read_handler_metadata(&module.bytes).unwrap_or_default() {
                 if let Ok(Some(schedule)) =
                     manifest::declared_schedule(&handler.kind, Some(&handler))
-                    && let Some(reason) = schedule.refusal_if_new()
+                    && let Some(reason) = schedule.ambiguous_weekday()
                 {
                     refused.push(format!(
                         "{}: {}: {reason}",
@@ -252,7 +252,8 @@ impl HandlerSetBuilder {
             .filter(|kind| kinds.contains(kind))
             .collect();
 
-        let schedules = file_check::kinds_with_schedules(&bytes);
+        let mut schedules = file_check::kinds_with_schedules(&bytes);
+        schedules.retain(|kind| kinds.contains(kind));
 
         let module = ModuleIndexEntry {
             format,

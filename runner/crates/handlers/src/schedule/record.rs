@@ -84,6 +84,9 @@ pub enum ScheduleOrigin {
 pub struct ScheduleFileDeclaration {
     /// The file: `schedules.toml` or `report.wasm`.
     pub file: String,
+    /// The kinds of that file, if it is a module. They tell its next version from another application's module of that name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kinds: Vec<Name>,
     /// The runner whose file is in effect.
     pub runner: String,
     /// The runner sessions whose files declare the schedule.

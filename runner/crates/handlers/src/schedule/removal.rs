@@ -1,15 +1,17 @@
 //! Removes schedules. The record stays while it has state that the schedule needs if it comes back.
 
-use hourhand_store::{FleetDowntime, ScheduleChange, StoreError, StoredSchedule};
+use hourhand_store::{ScheduleChange, StoreError, StoredSchedule};
 
-use super::{Schedule, ScheduleOrigin, ScheduleRecord, ScheduledJobSettings};
+use super::{Schedule, ScheduleOrigin, ScheduleRecord, ScheduledJobSettings, unattended_period};
 
 /// The end of a removed schedule, after which nothing fires.
 const REMOVED_UNTIL_MS: Option<u64> = Some(0);
 /// How long a record stays for a job whose end is never reported, in milliseconds.
 const UNFINISHED_RETENTION_MS: u64 = 30 * 86_400_000;
-/// How long after files have dropped a schedule its return counts as the end of an outage, in milliseconds.
-const RETURN_MS: u64 = 86_400_000;
+/// How long a schedule may take from one file to another, in milliseconds.
+const MOVE_MS_MAX: u64 = 86_400_000;
+/// How long a runner that was taken for replaced may take to restart, in milliseconds.
+const RESTART_MS_MAX: u64 = 120_000;
 
 impl ScheduleRecord {
     /// Whether the schedule is removed. Users don't see its record.
@@ -40,12 +42,25 @@ impl ScheduleRecord {
         };
         declared
             .dropped_ms
-            .filter(|dropped_ms| (*dropped_ms..dropped_ms + RETURN_MS).contains(&now_ms))
+            .filter(|dropped_ms| (*dropped_ms..dropped_ms + MOVE_MS_MAX).contains(&now_ms))
     }
 
-    /// Whether both fire at the same times.
-    pub fn has_same_times(&self, other: &Self) -> bool {
-        self.schedule.cron == other.schedule.cron && self.schedule.tz == other.schedule.tz
+    /// Whether `new` continues this dropped schedule: it has moved to another file, or its runners have only restarted.
+    ///
+    /// Any other return to the same file may be the rollback of a rename, whose times have fired under the other name.
+    fn is_continued_by(&self, new: &Self, now_ms: u64) -> bool {
+        let (ScheduleOrigin::Declared(before), ScheduleOrigin::Declared(after)) =
+            (&self.origin, &new.origin)
+        else {
+            return false;
+        };
+        let has_same_times =
+            self.schedule.cron == new.schedule.cron && self.schedule.tz == new.schedule.tz;
+        let is_restart = before
+            .left_ms
+            .is_some_and(|left_ms| now_ms < left_ms + RESTART_MS_MAX);
+
+        has_same_times && (before.file != after.file || is_restart)
     }
 
     /// Like [`remove`](Self::remove), for a schedule that the files no longer have. It may only be on its way to another file.
@@ -57,8 +72,8 @@ impl ScheduleRecord {
         dropped.remove(stored, now_ms)
     }
 
-    /// The change that adds this schedule in place of the `removed` one. If the files dropped that only recently, `missed`
-    /// decides about the times since.
+    /// The change that adds this schedule in place of the `removed` one. If it continues that, `missed` decides about
+    /// the times in between.
     ///
     /// # Errors
     /// When this version does not know the expression.
@@ -66,22 +81,17 @@ impl ScheduleRecord {
         self,
         removed: &Self,
         stored: &StoredSchedule,
-        may_catch_up: bool,
         now_ms: u64,
     ) -> Result<ScheduleChange, StoreError> {
         let mut new = self.inherit_from_removed(Some(removed));
         let mut outage = None;
 
-        if may_catch_up
-            && new.has_same_times(removed)
+        if removed.is_continued_by(&new, now_ms)
             && let Some(dropped_ms) = removed.recently_dropped_ms(now_ms)
         {
             new.settled_ms = dropped_ms;
             new.looked_ms = removed.looked_ms;
-            outage = Some(FleetDowntime {
-                from_ms: dropped_ms,
-                to_ms: now_ms,
-            });
+            outage = unattended_period(Some(dropped_ms), now_ms, None);
         }
         new.advance(&stored.name, stored.version, now_ms, outage)
     }

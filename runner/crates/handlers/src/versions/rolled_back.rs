@@ -28,7 +28,9 @@ pub(crate) const DAMAGE_EFFECT: &str = "a rolled-back version may serve again. C
 pub struct RolledBackVersions {
     versions: Vec<HandlerVersionHashes>,
     /// The hashes of the modules that a rollback has replaced by another module, and not only by another manifest.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ///
+    /// The key `modules` of 0.6 only caused a warning, so such a module may be serving now.
+    #[serde(default, rename = "bad_modules", skip_serializing_if = "Vec::is_empty")]
     modules: Vec<String>,
     /// The list's file, if it is damaged. The versions then come from the history, which has those that a runner saw replaced.
     #[serde(skip)]

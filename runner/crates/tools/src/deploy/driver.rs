@@ -148,10 +148,10 @@ impl DeployDriver<'_> {
         mut request: BeginDeployRequest,
     ) -> Result<ReleaseDiff, ActionError> {
         let backend = self.backend;
-        let needs_confirmation = self.upload.is_some() && self.review.needs_confirmation();
+        let will_ask = self.upload.is_some() && self.review.needs_confirmation();
         let mut confirmed_removals = None;
-        // Here, the question comes once the changes are known.
-        request.yes = self.review.yes || needs_confirmation;
+        // `begin` must not refuse, because the user is asked once it has returned the changes.
+        request.yes = self.review.yes || will_ask;
 
         let changes = loop {
             match self
@@ -167,7 +167,7 @@ impl DeployDriver<'_> {
                         changes.kinds_removed.clone(),
                         changes.schedules_removed.clone(),
                     );
-                    if !needs_confirmation || confirmed_removals.as_ref() == Some(&names) {
+                    if !will_ask || confirmed_removals.as_ref() == Some(&names) {
                         break changes;
                     }
 

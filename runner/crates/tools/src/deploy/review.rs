@@ -41,9 +41,7 @@ impl DeployReviewArgs {
         if !self.yes
             && let Some(removals) = changes.describe_removals()
         {
-            warnings.push(format!(
-                "this removes {removals}. Their jobs wait, unless a webhook's pattern takes them"
-            ));
+            warnings.push(format!("this removes {removals}"));
         }
         warnings
     }
@@ -51,16 +49,14 @@ impl DeployReviewArgs {
 
 /// Asks whether these removals are intended.
 pub(super) async fn confirm_removals(removals: &str) -> Result<(), ActionError> {
-    let question = format!("this removes {removals}. Go on? [y/N] ");
+    let question = format!("this removes {removals}. Continue? [y/N] ");
     let (sender, answer) = tokio::sync::oneshot::channel();
     // A plain thread, because after Ctrl-C the runtime would wait for a blocking task.
     std::thread::spawn(move || sender.send(ask_yes_no(&question)));
 
     match answer.await {
         Ok(true) => Ok(()),
-        _ => Err(ActionError::failed(
-            "nothing was removed: deploy all files, or try some with --canary",
-        )),
+        _ => Err(ActionError::failed("nothing was deployed")),
     }
 }
 

@@ -72,10 +72,7 @@ pub(super) fn run(
     print_changes(context, &changes);
     let dropped = find_dropped(&claims, &installed);
     if !dropped.is_empty() {
-        print_note(&format!(
-            "warning: this build drops {}. The jobs of a dropped kind wait, unless a webhook's pattern takes them",
-            dropped.join(", ")
-        ));
+        print_note(&format!("warning: this build drops {}", dropped.join(", ")));
     }
     for claim in &claims {
         for obstacle in serving_obstacles(context, &claim.file, &claim.kinds) {
@@ -124,7 +121,7 @@ fn prepare_install(
         if let Some(reason) = settings
             .schedule
             .as_ref()
-            .and_then(Schedule::refusal_if_new)
+            .and_then(Schedule::ambiguous_weekday)
         {
             return Err(ActionError::usage(format!(
                 "{}; nothing was installed",

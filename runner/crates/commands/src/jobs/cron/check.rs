@@ -85,7 +85,7 @@ pub(super) fn run(
     let mut items = Vec::new();
     for (name, schedule) in &parsed.schedules {
         let Some(schedule) = schedule else { continue };
-        match schedule.refusal_if_new() {
+        match schedule.ambiguous_weekday() {
             Some(reason) => errors.push(format!("{file}: {name}: {reason}")),
             None => items.push(CheckedScheduleOut::new(name, schedule, now_ms)?),
         }

@@ -11,7 +11,7 @@ impl DeclaredScheduleSyncer {
     pub(super) fn refuse_new_entries(&mut self, records: &[(&StoredSchedule, ScheduleRecord)]) {
         for (name, declared) in &mut self.entries {
             let Some(entry) = declared else { continue };
-            let Some(reason) = entry.schedule.refusal_if_new() else {
+            let Some(reason) = entry.schedule.ambiguous_weekday() else {
                 continue;
             };
 
@@ -20,6 +20,7 @@ impl DeclaredScheduleSyncer {
             });
             if !is_stored {
                 let error = format!("{}: {name}: {reason}", entry.file);
+                tracing::error!(schedule = %name, error, "a new schedule is refused, and doesn't fire");
                 self.errors.insert(name.to_string(), error);
                 *declared = None;
             }

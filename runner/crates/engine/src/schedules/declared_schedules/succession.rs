@@ -2,19 +2,58 @@
 //!
 //! Without a *successor*, a schedule stays, because its runners may just be down.
 
-use hourhand_handlers::schedule::{
-    SCHEDULES_FILE, ScheduleFileDeclaration, ScheduleOrigin, ScheduleRecord,
-};
+use std::collections::BTreeSet;
+
+use hourhand_core::clock::wall_ms;
+use hourhand_handlers::schedule::{ScheduleFileDeclaration, ScheduleOrigin, ScheduleRecord};
 use hourhand_store::{Store, StoreError, StoredSchedule};
 
-use super::{DeclaredScheduleSyncer, FleetStateForScheduleSync, ScheduleSyncDiff, read_sessions};
+use super::{
+    DeclaredScheduleSyncer, FleetStateForScheduleSync, IsStoppingBySession, ScheduleSyncDiff,
+    read_sessions,
+};
 
-/// A successor that is older than a schedule's runners waits this long for them to restart, in milliseconds.
+/// For this long after its start, a successor counts as the replacement of older runners, in milliseconds.
+const ROLLOUT_MS: u64 = 300_000;
+/// Any other successor waits this long for a schedule's runners to restart, in milliseconds.
 const ORPHAN_GRACE_MS: u64 = 60_000;
 
+/// What this runner is to the runners of a schedule that its own files don't have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Relation {
+    Unrelated,
+    Successor,
+    /// A successor that has only just started, after all of them.
+    Replacement,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Keep,
+    /// Compare again as soon as one of its runners stops.
+    Watch,
+    /// Record that its runners are gone.
+    MarkOrphaned,
+    Warn,
+    Remove,
+}
+
+/// `orphaned_ms` is how long ago the schedule was marked as orphaned.
+fn decide(relation: Relation, has_active_runner: bool, orphaned_ms: Option<u64>) -> Decision {
+    match (relation, has_active_runner, orphaned_ms) {
+        (Relation::Replacement, true, _) => Decision::Watch,
+        (_, true, _) => Decision::Keep,
+        (Relation::Replacement, false, _) => Decision::Remove,
+        (_, false, None) => Decision::MarkOrphaned,
+        (_, false, Some(..ORPHAN_GRACE_MS)) => Decision::Keep,
+        (Relation::Successor, false, _) => Decision::Remove,
+        (Relation::Unrelated, false, _) => Decision::Warn,
+    }
+}
+
 impl DeclaredScheduleSyncer {
-    /// Whether this runner has the file of a schedule that its own files lack. Other applications have a `schedules.toml`
-    /// too, so that counts only if this runner serves the schedule's jobs.
+    /// Whether this runner has the file of a schedule that its own files don't have. Another application may have a file of
+    /// that name too, so this runner must also serve the schedule's jobs, or another kind of its module.
     pub(super) fn is_successor(
         &self,
         record: &ScheduleRecord,
@@ -22,8 +61,28 @@ impl DeclaredScheduleSyncer {
     ) -> bool {
         let file = &declared.file;
         let has_file = self.files.contains(file) && !self.unreadable.contains(file);
+        let shares_kind = declared
+            .kinds
+            .iter()
+            .any(|kind| self.served.handler(kind).is_some());
 
-        has_file && (file != SCHEDULES_FILE || self.served.serves_lane(&record.lane()))
+        has_file && (shares_kind || self.served.serves_lane(&record.lane()))
+    }
+
+    fn relation_to(&self, record: &ScheduleRecord, declared: &ScheduleFileDeclaration) -> Relation {
+        let started_ms = self.this_runner.started_ms;
+        let is_newest = declared
+            .upheld
+            .iter()
+            .all(|runner| runner.started_ms < started_ms);
+
+        if !self.is_successor(record, declared) {
+            Relation::Unrelated
+        } else if is_newest && wall_ms() < started_ms + ROLLOUT_MS {
+            Relation::Replacement
+        } else {
+            Relation::Successor
+        }
     }
 
     /// Whether a runner has begun to stop whose schedules this one will end. Makes no call unless there are such runners.
@@ -35,9 +94,8 @@ impl DeclaredScheduleSyncer {
             return Ok(false);
         }
 
-        let sessions = read_sessions(store).await?;
-        let has_stopped = |session| sessions.get(session).is_none_or(|is_stopping| *is_stopping);
-        Ok(self.predecessors.iter().any(has_stopped))
+        let active = active_sessions(&read_sessions(store).await?);
+        Ok(!self.predecessors.is_subset(&active))
     }
 
     /// Handles a schedule that only the files of other runners have.
@@ -51,64 +109,49 @@ impl DeclaredScheduleSyncer {
     ) {
         let name = &stored.name;
         let now_ms = context.heartbeat.now_ms;
-        let is_successor = self.is_successor(record, declared);
+        let mut active = active_sessions(&context.sessions);
+        active.retain(|session| {
+            declared
+                .upheld
+                .iter()
+                .any(|runner| runner.session == *session)
+        });
 
-        let running: Vec<_> = declared
-            .upheld
-            .iter()
-            .filter(|runner| context.sessions.get(&runner.session) == Some(&false))
-            .map(|runner| runner.session.clone())
-            .collect();
-        let is_newer = declared
-            .upheld
-            .iter()
-            .all(|runner| runner.started_ms < self.this_runner.started_ms);
-        if !running.is_empty() {
-            if is_successor && is_newer {
-                self.predecessors.extend(running);
-            }
-            return;
-        }
-
-        let is_grace_over = declared
+        let orphaned_ms = declared
             .left_ms
-            .is_some_and(|left_ms| now_ms >= left_ms + ORPHAN_GRACE_MS);
-        if is_successor && (is_newer || is_grace_over) {
-            diff.changes.push(record.drop_from_files(stored, now_ms));
-            diff.removed.push(name.clone());
-        } else if declared.left_ms.is_none() {
-            let origin = ScheduleOrigin::Declared(ScheduleFileDeclaration {
-                left_ms: Some(now_ms),
+            .map(|left_ms| now_ms.saturating_sub(left_ms));
+        let orphaned = || ScheduleRecord {
+            origin: ScheduleOrigin::Declared(ScheduleFileDeclaration {
+                left_ms: declared.left_ms.or(Some(now_ms)),
                 ..declared.clone()
-            });
-            let orphaned = ScheduleRecord {
-                origin,
-                ..record.clone()
-            };
-            diff.changes.push(orphaned.record_only_change(stored));
-        } else if is_grace_over && self.warned.insert(name.clone()) {
-            tracing::warn!(schedule = %name, file = declared.file, "no live runner declares a schedule: it stays");
-        }
-    }
+            }),
+            ..record.clone()
+        };
 
-    /// Whether a removed schedule's file had its times under another name, which this runner's files lack. After the rollback
-    /// of a rename, those times have fired already.
-    pub(super) fn was_renamed(
-        &self,
-        removed: &ScheduleRecord,
-        all_records: &[(&StoredSchedule, ScheduleRecord)],
-    ) -> bool {
-        all_records.iter().any(|(stored, other)| {
-            !self.entries.contains_key(&stored.name)
-                && other.has_same_times(removed)
-                && file_of(other) == file_of(removed)
-        })
+        match decide(
+            self.relation_to(record, declared),
+            !active.is_empty(),
+            orphaned_ms,
+        ) {
+            Decision::Keep => {}
+            Decision::Watch => self.predecessors.extend(active),
+            Decision::MarkOrphaned => diff.changes.push(orphaned().record_only_change(stored)),
+            Decision::Warn => {
+                if self.warned.insert(name.clone()) {
+                    tracing::warn!(schedule = %name, file = declared.file, "no live runner declares a schedule: it stays");
+                }
+            }
+            Decision::Remove => {
+                diff.changes
+                    .push(orphaned().drop_from_files(stored, now_ms));
+                diff.removed.push(name.clone());
+            }
+        }
     }
 }
 
-fn file_of(record: &ScheduleRecord) -> Option<&str> {
-    match &record.origin {
-        ScheduleOrigin::Declared(declared) => Some(&declared.file),
-        ScheduleOrigin::Added { .. } => None,
-    }
+/// The sessions of the runners that have not begun to stop.
+fn active_sessions(sessions: &IsStoppingBySession) -> BTreeSet<String> {
+    let active = sessions.iter().filter(|(_, is_stopping)| !**is_stopping);
+    active.map(|(session, _)| session.clone()).collect()
 }

@@ -226,38 +226,50 @@ fn change_after_an_outage_still_catches_up_missed_slots() {
 }
 
 #[test]
-fn missed_applies_to_a_schedule_that_returns_to_the_files_within_a_day() {
+fn missed_applies_to_a_schedule_that_moves_or_whose_runner_restarts() {
+    use MissedSlotPolicy::{All, Once, Skip};
     const DAY_S: u64 = 86_400;
-    let origin = ScheduleOrigin::Declared(ScheduleFileDeclaration {
-        file: "a.wasm".to_owned(),
-        runner: "r".to_owned(),
-        upheld: Vec::new(),
-        left_ms: None,
-        dropped_ms: None,
-    });
+    let dropped_ms = START + 3_000;
+    let origin = |file: &str, left_ms| {
+        ScheduleOrigin::Declared(ScheduleFileDeclaration {
+            file: file.to_owned(),
+            kinds: Vec::new(),
+            runner: "r".to_owned(),
+            upheld: Vec::new(),
+            left_ms,
+            dropped_ms: None,
+        })
+    };
 
-    for (missed, back_s, may_catch_up, expected) in [
-        (MissedSlotPolicy::All, 9, true, &[2, 4, 6, 8, 10][..]),
-        (MissedSlotPolicy::Once, 9, true, &[2, 8, 10]),
-        (MissedSlotPolicy::Skip, 9, true, &[2, 10]),
-        (MissedSlotPolicy::All, 9, false, &[2, 10]),
-        (MissedSlotPolicy::All, DAY_S + 9, true, &[2, DAY_S + 10]),
+    for (missed, left_ms, file, back_s, expected) in [
+        (All, None, "b", 9, &[2, 4, 6, 8, 10][..]),
+        (Once, None, "b", 9, &[2, 8, 10]),
+        (Skip, None, "b", 9, &[2, 10]),
+        (Skip, None, "b", 7, &[2, 4, 6, 8]),
+        (All, None, "b", DAY_S + 9, &[2, DAY_S + 10]),
+        (All, None, "a", 9, &[2, 10]),
+        (All, Some(dropped_ms), "a", 9, &[2, 4, 6, 8, 10]),
+        (All, Some(dropped_ms), "a", 129, &[2, 130]),
     ] {
         let every_two = schedule("@every 2s", missed);
         let mut store = FakeScheduleStore::new(every_two.clone());
-        store.tick(START + 3_000, true);
+        store.tick(dropped_ms, true);
         let declared = ScheduleRecord {
-            origin: origin.clone(),
+            origin: origin("a", left_ms),
             ..store.record()
         };
-        store.apply(declared.drop_from_files(&store.stored, START + 3_000));
+        store.apply(declared.drop_from_files(&store.stored, dropped_ms));
 
         let back_ms = START + back_s * 1_000;
-        let new = ScheduleRecord::new(every_two, origin.clone(), back_ms);
-        let change = new.return_to_files(&store.record(), &store.stored, may_catch_up, back_ms);
+        let new = ScheduleRecord::new(every_two, origin(file, None), back_ms);
+        let change = new.return_to_files(&store.record(), &store.stored, back_ms);
         store.apply(change.expect("known"));
         store.tick(back_ms + 1_000, true);
-        assert_eq!(store.run_seconds(), expected, "{missed:?} at {back_s}");
+        assert_eq!(
+            store.run_seconds(),
+            expected,
+            "{missed:?}, {file} at {back_s}"
+        );
     }
 }
 

@@ -144,10 +144,6 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
             format!("expected minutes, hours or days, as in \"rate(5 minutes)\", got {text:?}")
         });
     }
-    // Other schedulers mean local midnight, and an interval would count in UTC.
-    if text.eq_ignore_ascii_case("every day") {
-        return Ok("@daily".to_owned());
-    }
     if let Some(every) = translate_interval(text) {
         return Ok(every);
     }
@@ -301,15 +297,15 @@ fn translate_fields(text: &str, words: &[&str]) -> Result<String, String> {
     })
 }
 
-/// The stored form of `5 seconds` or `5 min`, also after `every` or `@every`, and of `every 15s` and `every hour`.
+/// The stored form of `5 seconds` or `5 min`, also after `every` or `@every`, and of `every 15s`, `every hour` and `every day`.
 fn translate_interval(text: &str) -> Option<String> {
     let words: Vec<&str> = text.split_whitespace().take(4).collect();
     let is_every = |word: &str| word.eq_ignore_ascii_case("every") || word == "@every";
 
     match words[..] {
         [first, word] if is_every(first) => match unit_letter(word) {
-            // `every day` is no interval.
-            Some('d') => None,
+            // Other schedulers mean local midnight, and an interval would count in UTC.
+            Some('d') => Some("@daily".to_owned()),
             Some(letter) => Some(format!("@every 1{letter}")),
             // In fugit, `1M` is a month.
             None if word.contains('M') => None,

@@ -52,8 +52,9 @@ warnings.extend(uneven_step_warnings(&fields));
         warnings
     }
 
-    /// Why a new schedule may not have these times. Stored ones keep working, with a warning.
-    pub fn refusal_if_new(&self) -> Option<String> {
+    /// Describes a weekday's number that means another day in Quartz. New input with one is refused, but a stored
+    /// schedule keeps firing.
+    pub fn ambiguous_weekday(&self) -> Option<String> {
         let fields: Vec<&str> = self.text.split_whitespace().collect();
         if fields.len() <= WEEKDAY {
             return None;
@@ -170,7 +171,6 @@ fn weekday_numbering_warning(fields: &[&str]) -> Option<String> {
     quartz_weekday_conflict(fields)
 }
 
-/// Describes a weekday's number that means another day in Quartz.
 fn quartz_weekday_conflict(fields: &[&str]) -> Option<String> {
     let field = fields[WEEKDAY];
 
