@@ -12,7 +12,7 @@ use hourhand_test_guests as guests;
 
 on_both_stores! {
     a_kind_that_moves_to_a_broken_module_loses_no_time
-    a_schedule_ends_with_the_runner_that_is_replaced_and_catches_up_if_it_returns
+    a_schedule_ends_with_the_runner_that_is_replaced
 }
 
 const TICK: &str = r#"{"kind":"tick","cron":"@every 1s"}"#;
@@ -83,22 +83,12 @@ fn a_kind_that_moves_to_a_broken_module_loses_no_time(on: StoreKind) {
     assert_each_second_has_run_once(&here, "tick");
 }
 
-fn a_schedule_ends_with_the_runner_that_is_replaced_and_catches_up_if_it_returns(on: StoreKind) {
+fn a_schedule_ends_with_the_runner_that_is_replaced(on: StoreKind) {
     let store = on.start();
     let [old, new] = [(); 2].map(|()| Hourhand::patient(&store.url(), &["echo"]));
-    let table = |name: &str, cron: &str| {
-        format!("[{name}]\ncron = '{cron}'\nkind = 'echo'\nmissed = 'all'\n")
-    };
-    put(
-        &old,
-        "schedules.toml",
-        table("digest", "@every 1s").as_bytes(),
-    );
-    put(
-        &new,
-        "schedules.toml",
-        table("later", "* * * * * *").as_bytes(),
-    );
+    let table = |name: &str| format!("[{name}]\ncron = '@every 1s'\nkind = 'echo'\n");
+    put(&old, "schedules.toml", table("digest").as_bytes());
+    put(&new, "schedules.toml", table("later").as_bytes());
 
     let mut old_runner = old.runner(&[]);
     two_more(&old, "digest", "completed");
@@ -110,9 +100,6 @@ fn a_schedule_ends_with_the_runner_that_is_replaced_and_catches_up_if_it_returns
     new_runner.logs("removed=1");
     assert_eq!(seconds(&old, "digest", "scheduled"), [0; 0]);
     two_more(&old, "later", "completed");
-
-    let _old_runner = old.runner(&[]);
-    assert_each_second_has_run_once(&old, "digest");
 }
 
 #[test]

@@ -130,7 +130,7 @@ impl HandlersDirTracker {
         kinds
     }
 
-    /// A dropped kind is moving if a new file may have any kind, and until that file loads.
+    /// A dropped kind is moving if a new file may have any kind. It stays so until it is served, or no such file is left.
     fn update_moving_kinds(
         &mut self,
         chosen: &[Option<ModuleVersionToServe>],

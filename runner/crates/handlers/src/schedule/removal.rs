@@ -10,8 +10,6 @@ const REMOVED_UNTIL_MS: Option<u64> = Some(0);
 const UNFINISHED_RETENTION_MS: u64 = 30 * 86_400_000;
 /// How long a schedule may take from one file to another, in milliseconds.
 const MOVE_MS_MAX: u64 = 86_400_000;
-/// How long a runner that was taken for replaced may take to restart, in milliseconds.
-const RESTART_MS_MAX: u64 = 120_000;
 
 impl ScheduleRecord {
     /// Whether the schedule is removed. Users don't see its record.
@@ -45,10 +43,10 @@ impl ScheduleRecord {
             .filter(|dropped_ms| (*dropped_ms..dropped_ms + MOVE_MS_MAX).contains(&now_ms))
     }
 
-    /// Whether `new` continues this dropped schedule: it has moved to another file, or its runners have only restarted.
+    /// Whether this dropped schedule has moved to another file, where it is `new`.
     ///
-    /// Any other return to the same file may be the rollback of a rename, whose times have fired under the other name.
-    fn is_continued_by(&self, new: &Self, now_ms: u64) -> bool {
+    /// A return to the same file may be the rollback of a rename, whose times have fired under the other name.
+    fn has_moved_to(&self, new: &Self) -> bool {
         let (ScheduleOrigin::Declared(before), ScheduleOrigin::Declared(after)) =
             (&self.origin, &new.origin)
         else {
@@ -56,11 +54,8 @@ impl ScheduleRecord {
         };
         let has_same_times =
             self.schedule.cron == new.schedule.cron && self.schedule.tz == new.schedule.tz;
-        let is_restart = before
-            .left_ms
-            .is_some_and(|left_ms| now_ms < left_ms + RESTART_MS_MAX);
 
-        has_same_times && (before.file != after.file || is_restart)
+        has_same_times && before.file != after.file
     }
 
     /// Like [`remove`](Self::remove), for a schedule that the files no longer have. It may only be on its way to another file.
@@ -72,7 +67,7 @@ impl ScheduleRecord {
         dropped.remove(stored, now_ms)
     }
 
-    /// The change that adds this schedule in place of the `removed` one. If it continues that, `missed` decides about
+    /// The change that adds this schedule in place of the `removed` one. If it has only moved, `missed` decides about
     /// the times in between.
     ///
     /// # Errors
@@ -86,7 +81,7 @@ impl ScheduleRecord {
         let mut new = self.inherit_from_removed(Some(removed));
         let mut outage = None;
 
-        if removed.is_continued_by(&new, now_ms)
+        if removed.has_moved_to(&new)
             && let Some(dropped_ms) = removed.recently_dropped_ms(now_ms)
         {
             new.settled_ms = dropped_ms;

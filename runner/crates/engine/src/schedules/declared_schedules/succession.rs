@@ -120,13 +120,6 @@ impl DeclaredScheduleSyncer {
         let orphaned_ms = declared
             .left_ms
             .map(|left_ms| now_ms.saturating_sub(left_ms));
-        let orphaned = || ScheduleRecord {
-            origin: ScheduleOrigin::Declared(ScheduleFileDeclaration {
-                left_ms: declared.left_ms.or(Some(now_ms)),
-                ..declared.clone()
-            }),
-            ..record.clone()
-        };
 
         match decide(
             self.relation_to(record, declared),
@@ -135,15 +128,23 @@ impl DeclaredScheduleSyncer {
         ) {
             Decision::Keep => {}
             Decision::Watch => self.predecessors.extend(active),
-            Decision::MarkOrphaned => diff.changes.push(orphaned().record_only_change(stored)),
+            Decision::MarkOrphaned => {
+                let orphaned = ScheduleRecord {
+                    origin: ScheduleOrigin::Declared(ScheduleFileDeclaration {
+                        left_ms: Some(now_ms),
+                        ..declared.clone()
+                    }),
+                    ..record.clone()
+                };
+                diff.changes.push(orphaned.record_only_change(stored));
+            }
             Decision::Warn => {
                 if self.warned.insert(name.clone()) {
                     tracing::warn!(schedule = %name, file = declared.file, "no live runner declares a schedule: it stays");
                 }
             }
             Decision::Remove => {
-                diff.changes
-                    .push(orphaned().drop_from_files(stored, now_ms));
+                diff.changes.push(record.drop_from_files(stored, now_ms));
                 diff.removed.push(name.clone());
             }
         }

@@ -226,42 +226,40 @@ fn change_after_an_outage_still_catches_up_missed_slots() {
 }
 
 #[test]
-fn missed_applies_to_a_schedule_that_moves_or_whose_runner_restarts() {
+fn missed_applies_to_a_schedule_that_moves_to_another_file() {
     use MissedSlotPolicy::{All, Once, Skip};
     const DAY_S: u64 = 86_400;
     let dropped_ms = START + 3_000;
-    let origin = |file: &str, left_ms| {
+    let origin = |file: &str| {
         ScheduleOrigin::Declared(ScheduleFileDeclaration {
             file: file.to_owned(),
             kinds: Vec::new(),
             runner: "r".to_owned(),
             upheld: Vec::new(),
-            left_ms,
+            left_ms: None,
             dropped_ms: None,
         })
     };
 
-    for (missed, left_ms, file, back_s, expected) in [
-        (All, None, "b", 9, &[2, 4, 6, 8, 10][..]),
-        (Once, None, "b", 9, &[2, 8, 10]),
-        (Skip, None, "b", 9, &[2, 10]),
-        (Skip, None, "b", 7, &[2, 4, 6, 8]),
-        (All, None, "b", DAY_S + 9, &[2, DAY_S + 10]),
-        (All, None, "a", 9, &[2, 10]),
-        (All, Some(dropped_ms), "a", 9, &[2, 4, 6, 8, 10]),
-        (All, Some(dropped_ms), "a", 129, &[2, 130]),
+    for (missed, file, back_s, expected) in [
+        (All, "b", 9, &[2, 4, 6, 8, 10][..]),
+        (Once, "b", 9, &[2, 8, 10]),
+        (Skip, "b", 9, &[2, 10]),
+        (Skip, "b", 7, &[2, 4, 6, 8]),
+        (All, "b", DAY_S + 9, &[2, DAY_S + 10]),
+        (All, "a", 9, &[2, 10]),
     ] {
         let every_two = schedule("@every 2s", missed);
         let mut store = FakeScheduleStore::new(every_two.clone());
         store.tick(dropped_ms, true);
         let declared = ScheduleRecord {
-            origin: origin("a", left_ms),
+            origin: origin("a"),
             ..store.record()
         };
         store.apply(declared.drop_from_files(&store.stored, dropped_ms));
 
         let back_ms = START + back_s * 1_000;
-        let new = ScheduleRecord::new(every_two, origin(file, None), back_ms);
+        let new = ScheduleRecord::new(every_two, origin(file), back_ms);
         let change = new.return_to_files(&store.record(), &store.stored, back_ms);
         store.apply(change.expect("known"));
         store.tick(back_ms + 1_000, true);
