@@ -52,7 +52,7 @@ pub(super) fn next_op(
             remove_some_jobs(random, model, actors)
         };
     }
-    if random.once_in(20)
+    if random.once_in(6)
         && let Some(op) = doubt::next_op(random, model)
     {
         return op;

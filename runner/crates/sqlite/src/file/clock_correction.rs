@@ -78,6 +78,9 @@ pub(crate) fn continue_correction(tx: &Tx<'_>) -> Result<bool, StoreError> {
         return Ok(true);
     }
 
+    // Retention goes through the finished jobs by their end times, which have moved.
+    tx.exec("UPDATE kept_by_lane SET dated_until_ms = 0", [])?;
+
     // Moved times belong to the new anchor from now on.
     tx.exec(
         "UPDATE anchors SET since_ms = since_ms + iif(anchor = moving + 1, by_ms, 0), moving = NULL, by_ms = NULL, \

@@ -397,6 +397,7 @@ impl SettlementWriter<'_> {
         // Its end waits for nothing but the backoff of a conflict, which could otherwise repeat at full speed.
         if past.marks.is_ending() && !past.marks.has(Mark::Conflicts) {
             past.due_ms = past.due_ms.min(tx.now_ms);
+            anchor = tx.anchor;
         }
 
         past.save(tx, job.record)?;

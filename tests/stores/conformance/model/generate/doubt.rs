@@ -2,14 +2,14 @@
 
 use hourhand_core::job::{Mark, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::Settlement;
+use hourhand_store::{LostRunner, Settlement};
 
 use super::random_retention;
 use crate::model::ops::StoreOp;
 use crate::model::state::{StoreModel, to_job_ref};
 use crate::random::XorshiftRng;
 
-/// Cancels such a job, or enqueues its id again. `None` if there is none.
+/// Cancels such a job. Once it is ending, loses its runner or enqueues its id again. `None` leaves the step to others.
 pub(super) fn next_op(random: &mut XorshiftRng, model: &StoreModel) -> Option<StoreOp> {
     let in_doubt: Vec<_> = model
         .jobs
@@ -21,9 +21,23 @@ pub(super) fn next_op(random: &mut XorshiftRng, model: &StoreModel) -> Option<St
     }
 
     let (key, job) = random.pick(&in_doubt);
-    if !job.doubt.is_ending() || !job.has_chosen_id {
+    if !job.is_being_cancelled() && !job.doubt.is_ending() {
         let jobs = vec![to_job_ref(key)];
-        return Some(StoreOp::Cancel(jobs, random_retention(random)));
+        return random
+            .once_in(3)
+            .then(|| StoreOp::Cancel(jobs, random_retention(random)));
+    }
+
+    let mut leases = model.leases();
+    leases.retain(|listed| job.is_under(&listed.lease));
+    if !leases.is_empty() {
+        let retention = random_retention(random);
+        return random
+            .once_in(3)
+            .then(|| StoreOp::Reclaim(leases, retention, LostRunner::default()));
+    }
+    if !job.has_chosen_id {
+        return None;
     }
 
     let (queue, id) = key.clone();

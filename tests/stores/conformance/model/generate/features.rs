@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
 use hourhand_core::job::{
-    ConcurrencyKey, DueTime, IdReservation, NewJob, OnConflict, Priority, id_until,
+    ConcurrencyKey, DueTime, IdReservation, JobState, NewJob, OnConflict, Priority, id_until,
 };
 use hourhand_store::{
-    ClaimRequest, FleetLimits, JobAmendment, JobKeyAssignment, JobRef, LaneClaimRequest, Retention,
-    ScheduleChange, ScheduleContent, Settlement, StartRateLimit, ThroughputLimits,
+    ClaimRequest, FleetLimits, JobAmendment, JobKeyAssignment, JobRef, KindRetention,
+    LaneClaimRequest, Retention, ScheduleChange, ScheduleContent, Settlement, StartRateLimit,
+    ThroughputLimits,
 };
 
 use super::{
@@ -106,8 +107,26 @@ pub(super) fn next_op(
         ),
         78 if random.once_in(3) => StoreOp::PassTime(IDLE_BATCH_RETENTION_MS + FAR_MS / 2),
         78 => super::random_prune(random),
+        79 => prune_with_short_dead_age(model)?,
         _ => return None,
     })
+}
+
+/// A prune by a runner that would keep a stored dead letter for a millisecond.
+fn prune_with_short_dead_age(model: &StoreModel) -> Option<StoreOp> {
+    let is_dead = |job: &&ModelJob| {
+        job.finished()
+            .is_some_and(|finished| finished.state == JobState::Dead)
+    };
+    let kind = model.jobs.values().find(is_dead)?.job.kind.clone();
+    let limits = KindRetention {
+        finished: KEEP,
+        dead: Retention {
+            age_ms: Some(1),
+            ..KEEP
+        },
+    };
+    Some(StoreOp::Prune([(kind, limits)].into()))
 }
 
 /// Removes some jobs when there are too many. It prefers jobs that neither hold a key nor wait for one.
