@@ -6,16 +6,19 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use hourhand_core::clock::{HostClock, SystemClock};
-use hourhand_core::job::{DueTime, JobState, NewJob};
+use hourhand_core::job::{DueTime, JobState, NewJob, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{
-    BatchStore, EnqueueJobs, FindJobs, FleetLimits, PruneJobs, Retention, RetentionInForce,
-    RunnerSessionStore, SettleReply, StartRateLimit, ThroughputLimits,
+    BatchStore, ChangeJobs, EnqueueJobs, FindJobs, FleetLimits, JobAmendment, JobChangeOutcome,
+    PruneJobs, Retention, RetentionInForce, RunnerSessionStore, SettleReply, StartRateLimit,
+    ThroughputLimits,
 };
 
 use crate::support::{assert_whole, store_with};
-use conformance::fixture::{KEEP, ManualRunner, enqueue_one, id, info, job, job_with_id, view};
+use conformance::fixture::{
+    KEEP, ManualRunner, enqueue_one, id, info, job, job_ref, job_with_id, view,
+};
 use conformance::work::keys::{claim_with, limited};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -201,6 +204,18 @@ async fn when_a_clock_is_set_right_durations_stay_as_long_as_they_were_and_times
             },
         )
         .await;
+        let urgent = JobAmendment {
+            priority: Some(Priority::High),
+            ..JobAmendment::default()
+        };
+        for job in [
+            job_ref("later", before.as_str()),
+            job_ref("noon", noon.as_str()),
+        ] {
+            let outcome = store.amend(&job, &urgent, "cli:ada").await;
+            assert_eq!(outcome, Ok(JobChangeOutcome::Done));
+        }
+
         enqueue_one(&store, &job_with_id("ended", "ended")).await;
         let claimed = hand.claim_one("ended").await;
         let an_hour = Retention {

@@ -44,9 +44,11 @@ pub(super) fn apply_edit(
 
     let update =
         "UPDATE jobs SET payload = ?2, meta = ifnull(?3, meta), priority = ?4 WHERE record = ?1";
-    let changes_index = row.is_waiting() && job.priority != priority;
-    if changes_index {
-        row.waiting_row().delete(tx)?;
+    let mut anchor_in_lane = None;
+    if row.is_waiting() && job.priority != priority {
+        let entry = row.waiting_row();
+        anchor_in_lane = Some(entry.stored_anchor(tx)?);
+        entry.delete(tx)?;
     }
     tx.exec(
         update,
@@ -75,8 +77,8 @@ pub(super) fn apply_edit(
         update_retained_size(tx, &row, &mut past)?;
     }
 
-    if changes_index {
-        inserter.insert(tx, &row.waiting_row_with(&past, tx.anchor))?;
+    if let Some(anchor) = anchor_in_lane {
+        inserter.insert(tx, &row.waiting_row_with(&past, anchor))?;
     }
 
     row.past = Some(past);

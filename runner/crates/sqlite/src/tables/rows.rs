@@ -75,6 +75,16 @@ impl WaitingJobRow {
         }
     }
 
+    /// The anchor that this entry has in its lane, which a job's own row doesn't know.
+    pub(crate) fn stored_anchor(&self, tx: &Tx<'_>) -> Result<i64, StoreError> {
+        let anchor = tx.row(
+            "SELECT anchor FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4",
+            (self.lane, self.part, self.due_ms, self.place),
+            |row| row.get(0),
+        )?;
+        Ok(anchor.unwrap_or(tx.anchor))
+    }
+
     pub(crate) fn delete(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         delete_waiting(tx, self.position())
     }

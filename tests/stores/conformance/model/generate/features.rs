@@ -112,7 +112,7 @@ pub(super) fn next_op(
     })
 }
 
-/// A prune by a runner that would keep a stored dead letter for a millisecond.
+/// A prune with a shorter age than a stored dead letter has, which must keep its date.
 fn prune_with_short_dead_age(model: &StoreModel) -> Option<StoreOp> {
     let is_dead = |job: &&ModelJob| {
         job.finished()
