@@ -99,10 +99,12 @@ fn random_queue_and_id(
     let count = actors.generated_ids.len();
     if count > 0 && random.once_in(20) {
         let key = actors.generated_ids[random.below(count)].clone();
-        // Once a job with a generated id has ended or expired, its name depends on when the next job of that id is forgotten.
-        let has_ended =
-            |job: &ModelJob| !job.is_superseded && (job.finished().is_some() || job.can_expire());
-        if !model.jobs.get(&key).is_some_and(has_ended) {
+        // Once a job has freed its generated id, its name depends on when the next job of that id is forgotten.
+        let may_free_id = |job: &ModelJob| {
+            let is_over = job.finished().is_some() || job.doubt.is_ending();
+            !job.is_superseded && (is_over || job.can_expire())
+        };
+        if !model.jobs.get(&key).is_some_and(may_free_id) {
             return (key.0, Some(key.1));
         }
     }
