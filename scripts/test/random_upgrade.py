@@ -35,8 +35,8 @@ JOBS_PER_KILL = 60
 FILLER_JOBS = 4000
 # Only `job show` prints steps and CPU times, and it needs one process for each job.
 SHOWN_JOBS = 40
-# Longer than the lease and all short delays, so that no job changes its state between two snapshots.
-QUIET_S = 2
+# Longer than all short delays, and than a killed runner counts as live, so that nothing changes between two snapshots.
+QUIET_S = 11
 PATIENCE_S = 60
 FINISHED_STATES = {"completed", "dead", "cancelled"}
 # Bytes that SQLite locks in the file `-shm`.
@@ -136,8 +136,9 @@ class Installation:
         }
 
     def check_doctor(self) -> None:
-        """Ignores the key `problems`, which rightly lists the killed runners and the dead letters."""
-        expect_equal("the doctor's findings", self.command("new", "doctor")["items"], [])
+        """Ignores that no runner is live, and the key `problems`, which lists killed runners and dead letters."""
+        findings = [item for item in self.command("new", "doctor")["items"] if item["check"] != "unserved"]
+        expect_equal("the doctor's findings", findings, [])
 
 
 def random_jobs(random: Random, wave: int) -> list[Json]:
