@@ -16,12 +16,6 @@ local function lease_parse(rid, text)
   }
 end
 
--- The lease of a job, if this session and token hold it (rule 2).
-local function held_lease(rid, session, token)
-  local lease = lease_parse(rid, redis.call('HGET', KEY.running, rid) or '')
-  return lease and lease.session == session and lease.token == token and lease
-end
-
 -- Whether the job of a lease has not started: it is prefetched, or only gets its key. marks.lua has the same for its text.
 local function is_held(lease)
   return tonumber(lease.due) > NOW_MS or lease.marks == 'for_key'

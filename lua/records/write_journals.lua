@@ -8,7 +8,7 @@
 --- @include globals
 --- @include arguments
 --- @include clock
---- @include lease
+--- @include held_lease
 --- @include journals
 
 local answers = {}

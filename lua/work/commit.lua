@@ -33,7 +33,7 @@
 --- @include arguments
 --- @include clock
 --- @include flush
---- @include lease
+--- @include held_lease
 --- @include member
 --- @include record
 --- @include past

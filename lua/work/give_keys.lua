@@ -9,7 +9,7 @@
 --- @include arguments
 --- @include clock
 --- @include flush
---- @include lease
+--- @include held_lease
 --- @include member
 --- @include lanes
 --- @include waiting

@@ -12,7 +12,7 @@
 --- @include arguments
 --- @include clock
 --- @include flush
---- @include lease
+--- @include held_lease
 --- @include logs
 
 local ATTEMPTS_KEPT = 20

@@ -148,6 +148,7 @@ includes!(
     "follow_ups",
     "gates",
     "globals",
+    "held_lease",
     "holders",
     "ids",
     "job",
