@@ -152,7 +152,7 @@ fn cron_add_drops_options_only_with_replace() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &[]);
     let add = |args: &[&str]| here.code_and_output(&[&["cron", "add", "n"], args].concat());
-    add(&[
+    let (code, output) = add(&[
         "0 7 * * *",
         "report",
         "{}",
@@ -161,6 +161,7 @@ fn cron_add_drops_options_only_with_replace() {
         "--meta",
         "a=b",
     ]);
+    assert_eq!(code, Some(0), "{output}");
 
     let (code, output) = add(&["0 8 * * *"]);
     assert_eq!(code, Some(4), "{output}");
