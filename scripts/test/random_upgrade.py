@@ -135,10 +135,10 @@ class Installation:
             "batches": self.command(version, "batch", "list")["items"],
         }
 
-    def check_doctor(self) -> None:
-        """Ignores that no runner is live, and the key `problems`, which lists killed runners and dead letters."""
-        findings = [item for item in self.command("new", "doctor")["items"] if item["check"] != "unserved"]
-        expect_equal("the doctor's findings", findings, [])
+    def check_doctor(self, expected_checks: list[str]) -> None:
+        """Ignores the key `problems`, which rightly lists the killed runners and the dead letters."""
+        findings = self.command("new", "doctor")["items"]
+        expect_equal(f"the doctor's findings {findings}", [item["check"] for item in findings], expected_checks)
 
 
 def random_jobs(random: Random, wave: int) -> list[Json]:
@@ -331,11 +331,12 @@ def check_upgrade(installation: Installation, seed: str) -> int:
     expect_unchanged("jobs after the migration", before, migrated)
     expect_equal("the jobs are listed in the same order", list(migrated) == list(before), True)
     expect_unchanged("details after the migration", details, installation.details("new", shown_ids))
-    installation.check_doctor()
+    # Jobs are due, and no runner is live.
+    installation.check_doctor(["unserved"])
 
     run_new_runner(installation)
     check_after_runner(before, installation.list_jobs("new"))
-    installation.check_doctor()
+    installation.check_doctor([])
 
     states = Counter(job["state"] for job in before.values())
     print(f"{installation.directory.name}: {dict(states)}, {midway_kills} kills midway", flush=True)
