@@ -240,12 +240,12 @@ async fn foreign_data_anywhere_stops_a_commit_before_it_writes() {
         );
         let batch = [plain, committing(&claimed[1], effects())];
         let refused = store.settle(&batch).await;
-        let Err(StoreError::Refused { message: told, .. }) = &refused else {
+        let Err(StoreError::Refused { message, .. }) = &refused else {
             panic!("{foreign}: {refused:?}");
         };
         assert!(
-            told.contains(&key(foreign)) || !is_of_one_run,
-            "it is named: {told}"
+            message.contains(&key(foreign)) || !is_of_one_run,
+            "the error names the key: {message}"
         );
         assert!(
             fixture.contents().await == before,
