@@ -13,6 +13,8 @@ use crate::{Context, Failure};
 pub trait Handler {
     /// The kind that it serves.
     const KIND: &'static str;
+    /// The old name of that kind, if it was renamed.
+    const ALIAS: Option<&'static str> = None;
     /// Whether it declares `steps`.
     const STEPS: bool = false;
 

@@ -146,6 +146,7 @@
 #![warn(missing_docs)]
 
 mod context;
+mod declaration;
 mod enqueue;
 mod failure;
 mod handler;
@@ -203,6 +204,7 @@ pub mod __private {
     pub use hourhand_jobs::__private::empty_as_json;
     pub use hourhand_jobs::Job;
 
+    pub use crate::declaration::{declaration, declaration_len};
     #[cfg(target_family = "wasm")]
     pub use crate::handler::HandlerListNode;
     pub use crate::payload::{PayloadDecoderSelector, SelectTypedPayloadDecoder};

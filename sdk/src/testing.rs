@@ -331,6 +331,7 @@ impl TestHost {
         let recorder = self.new_recorder(&ctx);
         recorder.tracker.replace(self.initial_tracker.clone());
         recorder.tracker.borrow_mut().run_id = H::STEPS.then(|| ctx.id.clone());
+        recorder.tracker.borrow_mut().renamed = H::ALIAS.map(|alias| (alias, H::KIND));
 
         let mut enqueued = Vec::new();
         let outcome = loop {

@@ -25,3 +25,19 @@ fn an_empty_payload_gets_the_defaults_and_infinity_is_refused() {
     );
     assert!(!TestHost::new().run::<invert>("").result::<bool>());
 }
+
+#[derive(Serialize, Deserialize, Job)]
+#[job(kind = "renew", alias = "extend")]
+struct Renew;
+
+#[handler(typed, steps = true)]
+fn renew(ctx: &Context, job: Renew) -> Result<(), Failure> {
+    ctx.enqueue_typed(&job).id(ctx.id()).send()?;
+    Ok(())
+}
+
+#[test]
+fn a_renamed_workflow_hands_over_under_its_alias() {
+    let run = TestHost::new().run::<renew>("");
+    assert_eq!(run.enqueued[0].kind, "extend");
+}

@@ -14,8 +14,10 @@ use crate::json::to_payload;
     note = "add `#[derive(hourhand_jobs::Job)]` and `#[job(kind = \"...\")]` to the type"
 )]
 pub trait Job: Sized {
-    /// The kind, which selects the handler.
+    /// The kind under which its jobs are enqueued and stored. For a renamed kind, that is the alias.
     const KIND: &'static str;
+    /// The kind of its handler, which differs from [`KIND`](Self::KIND) only after a rename.
+    const HANDLER_KIND: &'static str = Self::KIND;
 
     /// A new job with this value as its payload.
     fn job(&self) -> NewJob

@@ -39,6 +39,8 @@
 //! A payload is stored as JSON, and may wait for days. So a new version of your code must still read the old payloads:
 //! give a new field `#[serde(default)]`, and a renamed one `#[serde(alias = "old_name")]`.
 //! A job whose payload doesn't fit its type becomes a dead letter.
+//!
+//! If you rename a kind, keep its old name: `#[job(kind = "new", alias = "old")]`.
 
 #![warn(missing_docs)]
 #![allow(

@@ -69,7 +69,7 @@ mod context;
 mod request;
 mod slots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::error::Error;
 use std::pin::Pin;
@@ -148,7 +148,7 @@ impl<S: Clone + Send + Sync + 'static> Receiver<S> {
     /// Adds the function for the jobs of type `J`: `async fn(state: S, ctx: JobContext, job: J) -> Result<T, E>`.
     ///
     /// # Panics
-    /// If the kind has a function already.
+    /// If the kind or its alias has a function already.
     #[must_use]
     #[track_caller]
     pub fn job<J, F, T, E>(
@@ -173,13 +173,15 @@ impl<S: Clone + Send + Sync + 'static> Receiver<S> {
             })
         };
 
+        let call: JobFunction<S> = Arc::new(call);
         let functions = &mut Arc::make_mut(&mut self.settings).functions;
-        let earlier = functions.insert(J::KIND, Arc::new(call));
-        assert!(
-            earlier.is_none(),
-            "kind {}: expected one function, got a second",
-            J::KIND
-        );
+        for kind in BTreeSet::from([J::KIND, J::HANDLER_KIND]) {
+            let earlier = functions.insert(kind, Arc::clone(&call));
+            assert!(
+                earlier.is_none(),
+                "kind {kind}: expected one function, got a second"
+            );
+        }
         self
     }
 

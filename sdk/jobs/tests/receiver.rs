@@ -327,6 +327,20 @@ async fn an_empty_payload_gets_the_defaults_of_a_struct() {
     expect(&receiver, request, "200 completed: 0").await;
 }
 
+#[tokio::test]
+async fn a_function_gets_the_jobs_of_its_alias() {
+    #[derive(serde::Deserialize, Job)]
+    #[job(kind = "new", alias = "old")]
+    struct Renamed;
+
+    let (receiver, _) = receiver();
+    let receiver = receiver.job(async |_, _, _: Renamed| anyhow::Ok(7));
+    for kind in ["new", "old"] {
+        let request = signed(kind, body("null").replace("act", kind), hours(1));
+        expect(&receiver, request, "200 completed: 7").await;
+    }
+}
+
 #[test]
 fn an_invalid_secret_is_refused_and_not_shown() {
     for secret in ["", "hidden", "whsec_hiddenAA"] {

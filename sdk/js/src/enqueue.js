@@ -56,7 +56,8 @@ export function toNewJob(kind, payload, options) {
     throw wrong("maxAttempts", "a whole number from 1 to 1000", maxAttempts);
   }
   return {
-    kind: toText(typeof kind === "object" ? kind?.kind : kind, "the kind of a job"),
+    // With the alias, an application can be deployed before or after the renamed handler.
+    kind: toText(typeof kind === "object" ? (kind?.alias ?? kind?.kind) : kind, "the kind of a job"),
     queue: queue === undefined ? undefined : toText(queue, "queue"),
     id: id === undefined ? undefined : toText(id, "id"),
     priority,

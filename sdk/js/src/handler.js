@@ -25,6 +25,7 @@ export class Handler {
     this.declaration = declare(kind, settings);
     if (typeof run !== "function") throw wrong(`the last argument of the handler ${kind}`, "a function", run);
     this.kind = kind;
+    this.alias = settings.alias;
     this.parser = settings.payload;
     this.run = run;
   }

@@ -3,7 +3,7 @@
 /** @import { Settings } from "../types/index.js" */
 import { toMs, wrong } from "./values.js";
 
-/** @typedef {{kind: string, timeout_ms?: number, max_attempts?: number} & Record<string, unknown>} Declaration */
+/** @typedef {{kind: string, alias?: string, timeout_ms?: number, max_attempts?: number} & Record<string, unknown>} Declaration */
 /** @typedef {(value: any, key: string) => unknown} Read */
 
 export const NAME = /^\w[\w.-]{0,127}$/;
@@ -85,6 +85,7 @@ const cron = text(
  */
 const SETTINGS = {
   payload: ["payload", payload],
+  alias: ["alias", name],
   timeout: ["timeout_ms", timeout],
   maxAttempts: ["max_attempts", attempts],
   backoff: ["backoff", backoff],
@@ -122,6 +123,7 @@ export function declare(kind, settings) {
   if (settings.tz !== undefined && settings.cron === undefined) {
     problems.push("tz is the time zone of cron, which is not set");
   }
+  if (settings.alias === kind) problems.push("alias is the old name of a renamed kind, so it must differ from the kind");
   if (settings.steps && settings.state) problems.push("a handler with steps has no state: call a child job that has");
   if (problems.length > 0) throw new TypeError(`invalid settings of the handler ${kind}:\n- ${problems.join("\n- ")}`);
   return declaration;

@@ -9,6 +9,7 @@ import { createInterface } from "node:readline";
 import { buffer, json, text } from "node:stream/consumers";
 import { test } from "node:test";
 import { format } from "node:util";
+import { Outbox } from "hourhand/client";
 import { Permanent, Receiver, Retry, Snooze } from "hourhand/receiver";
 
 const KEY = "a key that both sides know";
@@ -211,6 +212,17 @@ test("a test runs a function without a secret, and mistakes are errors at the st
   assert.throws(() => new Receiver({ slots: 0 }), /slots/);
   assert.throws(() => receiver.handler("a", () => {}), /got a second/);
   assert.throws(() => receiver.handler("b", { timeout: "1s" }, () => {}), /manifest/);
+});
+
+test("a function gets the jobs of its alias, and is enqueued under that name", async () => {
+  const { receiver } = receiverOf(() => {});
+  assert.throws(() => receiver.handler("b", { alias: "a" }, () => {}), /kind a: .*got a second/);
+  const renamed = receiver.handler("new", { alias: "old" }, () => 7);
+  assert.deepEqual([await receiver.run("new"), await receiver.run("old")], [7, 7]);
+
+  const written = [];
+  await new Outbox(async (_, job) => written.push(JSON.parse(job))).enqueue(renamed);
+  assert.equal(written[0].kind, "old");
 });
 
 test("firstTime reads each library's result, and rejects one without a count", async () => {

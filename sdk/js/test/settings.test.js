@@ -19,6 +19,7 @@ test("the declaration has what was set, and no more", () => {
     state: false,
     cron: "0 2 * * MON-FRI",
     tz: "Europe/Berlin",
+    alias: "old",
   };
   assert.deepEqual(JSON.parse(declared(same)), { kind: "k", ...same });
   for (const [backoff, base_ms, max_ms, jitter] of [
@@ -46,6 +47,7 @@ test("a wrong value is refused with the name of its setting", () => {
     state: ["true"],
     cron: ["0 2 * *", '0 2 * * "'],
     tz: ["Europe Berlin"],
+    alias: ["a b", ["old"]],
     payload: ["json", {}, null],
   };
   for (const [key, values] of Object.entries(wrong)) {

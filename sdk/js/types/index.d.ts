@@ -36,6 +36,7 @@ export type Run<Payload, Result> = (payload: Payload, job: Job) => Result | Prom
 /** Pass it to `job.enqueue` or to `TestHost.run`. */
 export interface Handler<Payload = unknown, Result = unknown> {
   readonly kind: string;
+  readonly alias?: string | undefined;
   /** Exists only for the type checker. */
   readonly "~types"?: { payload: Payload; result: Result };
 }
@@ -61,6 +62,8 @@ export interface Settings<P extends Parser | undefined = Parser | undefined> {
    * fit fails the job permanently. With `"bytes"`, the handler gets the bytes. By default, nothing checks the JSON.
    */
   payload?: P;
+  /** The old name of a renamed kind. Its jobs keep that name in the store, including new ones. */
+  alias?: string;
   /** For one attempt: 1 ms to 24 h. Default: 30 s. */
   timeout?: Duration;
   /** 1 to 1000. Default: 5. */

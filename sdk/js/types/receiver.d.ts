@@ -12,9 +12,15 @@ export class Receiver {
   /** A payload that doesn't fit the schema is a dead letter at once. */
   handler<P extends Exclude<Parser, "bytes">, Result>(
     kind: string,
-    settings: { payload: P },
+    settings: { payload: P; alias?: string },
     run: Receive<Parsed<P>, Result>,
   ): Handler<Unparsed<P>, Result>;
+  /** `alias` is the old name of a renamed kind. The function gets the jobs of both names. */
+  handler<Payload = unknown, Result = unknown>(
+    kind: string,
+    settings: { alias: string },
+    run: Receive<Payload, Result>,
+  ): Handler<Payload, Result>;
   /** Reading this property, or `listener`, throws if the secret is missing or invalid. */
   readonly fetch: (request: Request) => Promise<Response>;
   /** For `node:http`, Express and NestJS, and as `onRequest` in Fastify. Mount it before any body parser. */

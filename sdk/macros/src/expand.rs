@@ -6,7 +6,7 @@ use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 use syn::{Error, Result};
 
-use crate::settings::{HandlerSettings, check_name};
+use crate::settings::{HandlerSettings, check_alias, check_name};
 use crate::signature::HandlerSignature;
 
 /// Returns the function, followed by its `Handler` implementation or by compile errors.
@@ -49,8 +49,7 @@ fn generate_handler(
 
     let kind = resolve_kind(settings, signature)?;
     let declaration = settings.declaration(&kind);
-    let declaration_bytes = Literal::byte_string(declaration.as_bytes());
-    let declaration_len = declaration.len();
+    let alias = resolve_alias(&kind, settings, signature)?;
 
     let HandlerSignature {
         cfgs, vis, name, ..
@@ -75,6 +74,7 @@ fn generate_handler(
         const _: () = {
             impl ::hourhand_sdk::Handler for #name {
                 const KIND: &'static str = #kind;
+                const ALIAS: ::core::option::Option<&'static str> = #alias;
                 const STEPS: bool = #steps;
 
                 fn run(
@@ -111,7 +111,8 @@ fn generate_handler(
             #[cfg(target_family = "wasm")]
             #[used]
             #[unsafe(link_section = "hourhand.handlers")]
-            static __HOURHAND_DECLARATION: [u8; #declaration_len] = *#declaration_bytes;
+            static __HOURHAND_DECLARATION: [u8; ::hourhand_sdk::__private::declaration_len::<#name>(#declaration)] =
+                ::hourhand_sdk::__private::declaration::<#name, _>(#declaration);
         };
     })
 }
@@ -130,6 +131,40 @@ fn resolve_kind(settings: &HandlerSettings, signature: &HandlerSignature) -> Res
         )
     })?;
     Ok(kind)
+}
+
+/// Generates the handler's `ALIAS`: that of its payload's type if it is typed, and else the one in the settings.
+fn resolve_alias(
+    kind: &str,
+    settings: &HandlerSettings,
+    signature: &HandlerSignature,
+) -> Result<TokenStream> {
+    let job_type = signature
+        .payload
+        .as_ref()
+        .filter(|_| settings.typed == Some(true));
+
+    match (job_type, &settings.alias) {
+        (Some(_), Some(_)) => Err(Error::new(
+            Span::call_site(),
+            "a typed handler has the alias of its job: move it to #[job(...)]",
+        )),
+        (Some(job_type), None) => {
+            let kind_bytes = Literal::byte_string(kind.as_bytes());
+            Ok(quote_spanned! {job_type.span()=> {
+                let stored_kind = <#job_type as ::hourhand_sdk::__private::Job>::KIND;
+                match stored_kind.as_bytes() {
+                    #kind_bytes => ::core::option::Option::None,
+                    _ => ::core::option::Option::Some(stored_kind),
+                }
+            }})
+        }
+        (None, Some(alias)) => {
+            check_alias(kind, alias, Span::call_site())?;
+            Ok(quote! { ::core::option::Option::Some(#alias) })
+        }
+        (None, None) => Ok(quote! { ::core::option::Option::None }),
+    }
 }
 
 /// Generates a constant that fails to compile unless the payload is a job of this kind, and the code that reads an
@@ -152,7 +187,7 @@ fn generate_typed_prologue(
     );
     Ok(quote_spanned! {payload_type.span()=>
         const _: () = ::core::assert!(
-            ::core::matches!(<#payload_type as ::hourhand_sdk::__private::Job>::KIND.as_bytes(), #kind_bytes),
+            ::core::matches!(<#payload_type as ::hourhand_sdk::__private::Job>::HANDLER_KIND.as_bytes(), #kind_bytes),
             #message
         );
 

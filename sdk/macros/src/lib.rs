@@ -28,6 +28,7 @@ use proc_macro::TokenStream;
 /// | setting | value | default |
 /// |---|---|---|
 /// | `kind` | which jobs it serves: 1 to 128 characters of `A-Z a-z 0-9 _ . -` | the function's name |
+/// | `alias` | the old name of a renamed kind. A typed handler has that of its job | none |
 /// | `typed` | without a value. The compiler checks that the payload is a `hourhand_jobs::Job` of this kind | off |
 /// | `timeout` | wall time of an attempt, `"1ms"` to `"24h"` | 30 s |
 /// | `max_attempts` | 1 to 1000, for jobs that set none | 5 |
@@ -63,6 +64,8 @@ pub fn handler(settings: TokenStream, item: TokenStream) -> TokenStream {
 ///
 /// A kind has 1 to 128 characters of `A-Z a-z 0-9 _ . -`. It has no default, because stored jobs must
 /// keep their handler when you rename the type.
+///
+/// If you rename the kind, keep its old name: `#[job(kind = "new", alias = "old")]`.
 #[proc_macro_derive(Job, attributes(job))]
 pub fn derive_job(item: TokenStream) -> TokenStream {
     job::derive(item.into())

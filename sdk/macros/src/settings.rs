@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use proc_macro2::Ident;
+use proc_macro2::{Ident, Span};
 use syn::ext::IdentExt;
 use syn::parse::{Parse, ParseStream};
 use syn::{Error, LitBool, LitInt, LitStr, Result, Token};
@@ -31,6 +31,7 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 #[derive(Debug, Default)]
 pub(crate) struct HandlerSettings {
     pub(crate) kind: Option<String>,
+    pub(crate) alias: Option<String>,
     pub(crate) steps: Option<bool>,
     pub(crate) typed: Option<bool>,
     timeout_ms: Option<u64>,
@@ -96,11 +97,8 @@ impl HandlerSettings {
     /// Parses and stores the value of `key`. A value of the wrong type may stay in `input`.
     fn parse_value(&mut self, key: &Ident, input: ParseStream<'_>) -> Result<()> {
         match key.to_string().as_str() {
-            "kind" => {
-                let kind: LitStr = input.parse()?;
-                check_name(&kind.value()).map_err(|message| Error::new(kind.span(), message))?;
-                set_once(&mut self.kind, key, kind.value())
-            }
+            "kind" => set_once(&mut self.kind, key, parse_name(input)?.value()),
+            "alias" => set_once(&mut self.alias, key, parse_name(input)?.value()),
             "timeout" => {
                 let value = parse_string(input, parse_timeout_ms)?;
                 set_once(&mut self.timeout_ms, key, value)
@@ -154,14 +152,15 @@ impl HandlerSettings {
             other => Err(Error::new(
                 key.span(),
                 format!(
-                    "unknown setting `{other}`: there are kind, timeout, max_attempts, backoff, keep_results, memory, http, env, \
+                    "unknown setting `{other}`: there are kind, alias, timeout, max_attempts, backoff, keep_results, memory, http, env, \
                      secrets, state, enqueue, steps, typed, cron and tz"
                 ),
             )),
         }
     }
 
-    /// The handler's line in the custom section: a JSON object with only the given settings.
+    /// The handler's line in the custom section: a JSON object with only the given settings. The SDK adds the alias, which
+    /// may come from the payload's type.
     pub(crate) fn declaration(&self, kind: &str) -> String {
         // A kind has no character that JSON would escape.
         let mut line = format!("{{\"kind\":\"{kind}\"");
@@ -236,6 +235,21 @@ pub(crate) fn check_name(name: &str) -> std::result::Result<(), String> {
     Err(format!(
         "invalid name {name:?}: expected 1 to {KIND_BYTES_MAX} characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _"
     ))
+}
+
+/// Parses a kind or an alias.
+pub(crate) fn parse_name(input: ParseStream<'_>) -> Result<LitStr> {
+    let name: LitStr = input.parse()?;
+    check_name(&name.value()).map_err(|message| Error::new(name.span(), message))?;
+    Ok(name)
+}
+
+pub(crate) fn check_alias(kind: &str, alias: &str, span: Span) -> Result<()> {
+    if alias == kind {
+        let message = "`alias` is the old name of a renamed kind, so it must differ from the kind";
+        return Err(Error::new(span, message));
+    }
+    Ok(())
 }
 
 fn add_error(errors: &mut Option<Error>, error: Error) {

@@ -21,6 +21,8 @@ class Settings(TypedDict, total=False):
 
     kind: str
     """The kind of its jobs. By default, the function's name."""
+    alias: str
+    """The old name of a renamed kind. Its jobs keep that name in the store, including new ones."""
     payload: Callable[[Any], object] | type
     """`bytes`, a model of pydantic, or a function that takes the JSON value and returns the handler's argument."""
     timeout: Duration
@@ -106,6 +108,7 @@ def _backoff(name: str, value: object) -> dict[str, float]:
 _name = _matching(NAME, NAME_RULE)
 _CHECKS: dict[str, _Check] = {
     "kind": _name,
+    "alias": _name,
     "timeout": _timeout,
     "max_attempts": lambda name, value: whole(name, value, 1, 1000),
     "backoff": _backoff,
@@ -137,6 +140,8 @@ def declaration(settings: Mapping[str, object]) -> dict[str, object]:
             wrong.append(str(error))
     if "tz" in settings and "cron" not in settings:
         wrong.append("tz is the time zone of cron, which is not set")
+    if "alias" in settings and settings["alias"] == settings.get("kind"):
+        wrong.append("alias is the old name of a renamed kind, so it must differ from the kind")
     if wrong:
         raise ValueError("; ".join(wrong))
     return declared

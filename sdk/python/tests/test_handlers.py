@@ -46,6 +46,8 @@ def test_the_declaration_holds_only_what_was_given():
     def bare(): ...
 
     assert handlers[-1].declared == {"kind": "bare"}
+    handler(alias="old")(bare)
+    assert handlers[-1].declared == {"kind": "bare", "alias": "old"}
     lists = {"http": ["https://*.a.b"], "env": ["A"], "secrets": [], "enqueue": ["a", "b_*", "*"]}
     same = {"kind": "k", "max_attempts": 7, "keep_results": True, "state": False, "cron": "0 2 * * MON", "tz": "UTC"}
     handler(timeout="1m30s", memory="64MiB", backoff="exp(15s, 1h, 10%)", **lists, **same)(bare)
@@ -70,6 +72,7 @@ WRONG_SETTINGS = {
     "enqueue": [["a*b"], ["-*"]],
     "cron": ["0 2 * *", ""],
     "tz": ["UTC"],
+    "alias": ["a b", ["old"]],
     "payload": ["bytes", Order, str],
     "retries": [3],
 }

@@ -209,6 +209,13 @@ def a():
         server.kill()
 
 
+def test_a_function_gets_the_jobs_of_its_alias(jobs: Receiver) -> None:
+    jobs.handler("new", alias="old")(lambda: 7)
+    assert [jobs.run("new"), jobs.run("old")] == [7, 7]
+    with pytest.raises(ValueError, match="old has two functions"):
+        jobs.handler("other", alias="old")(lambda: None)
+
+
 def test_a_test_runs_the_jobs_of_the_outbox_table(jobs: Receiver) -> None:
     jobs.handler("a", payload=lambda value: value["n"])(lambda n, job: (n, job.id))
     with pytest.raises(ValueError, match="two functions"):

@@ -28,7 +28,10 @@ const META_PARENT: &str = "hourhand.parent";
 pub(crate) fn enqueue(job: &NewJob) -> Result<String, Refused> {
     let host = recorder::require_host()?;
     let mut tracker = host.tracker.borrow_mut();
-    let queue = job.queue_or_default();
+    let queue = match tracker.renamed {
+        Some((alias, kind)) if job.queue_or_default() == alias => kind,
+        _ => job.queue_or_default(),
+    };
     let has_own_id = match &job.id {
         Some(id) => format!("{queue}/{id}") == host.jobs.borrow().parent,
         None => false,

@@ -113,6 +113,8 @@ pub(super) struct StepTracker {
     caught: Option<CaughtStepFailure>,
     /// Whether the run has enqueued a successor with its own id.
     pub(super) has_handed_over: bool,
+    /// The handler's alias and its kind, if it is renamed.
+    pub(super) renamed: Option<(&'static str, &'static str)>,
     stored_bytes: usize,
 }
 

@@ -41,14 +41,17 @@ export class Receiver {
   handler(kind, settings, run) {
     if (run === undefined) [settings, run] = [{}, settings];
     if (settings?.steps) throw new TypeError("a receiver has no steps, which need the sandbox: use handler()");
-    checkKeys(`settings of ${kind} (others belong in the manifest)`, settings, ["payload"]);
+    checkKeys(`settings of ${kind} (others belong in the manifest)`, settings, ["payload", "alias"]);
     if (settings.payload === "bytes") throw wrong("payload", "a schema or a function", settings.payload);
-    if (this.#handlers.has(kind)) throw new TypeError(`kind ${kind}: expected one function, got a second`);
+    const names = settings.alias === undefined ? [kind] : [kind, settings.alias];
+    const taken = names.find((name) => this.#handlers.has(name));
+    if (taken) throw new TypeError(`kind ${taken}: expected one function, got a second`);
 
     const handler = new Handler(kind, settings, run);
     const caller = { stack: "" };
     Error.captureStackTrace(caller, this.handler);
-    this.#handlers.set(kind, { handler, stack: String(caller.stack).replace(/^.*\n/, "") });
+    const stack = String(caller.stack).replace(/^.*\n/, "");
+    for (const name of names) this.#handlers.set(name, { handler, stack });
     return handler;
   }
 

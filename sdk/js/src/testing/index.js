@@ -152,7 +152,8 @@ class Fake {
     const admit = (effect) => Boolean(steps.key) || !isRun || refuse(`${effect} outside a step would repeat`);
     /** @param {WitNewJob} next */
     const enqueueFromRun = (next) => {
-      const hasOwnId = next.id === job.id && (next.queue ?? next.kind) === job.queue;
+      const queue = next.queue ?? (next.kind === handler.alias ? handler.kind : next.kind);
+      const hasOwnId = next.id === job.id && queue === job.queue;
       expect(!(hasOwnId && steps.key), "a step can't enqueue a job with its run's own id");
 
       const isHandOver = hasOwnId && host.handOver();

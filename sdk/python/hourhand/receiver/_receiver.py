@@ -34,14 +34,25 @@ class Receiver:
         self._slots = Slots(whole("slots", slots, 1, 10_000))
         self._handlers: dict[str, Handler] = {}
 
-    def handler(self, kind: str, *, payload: object = None, steps: bool = False) -> Callable[[F], F]:
-        """Registers a function, which may be async. Its parameters and `payload` are those of `hourhand.handler`."""
-        check_kind(text('the kind, as in handler("app.close")', kind))
+    def handler(
+        self, kind: str, *, alias: str | None = None, payload: object = None, steps: bool = False
+    ) -> Callable[[F], F]:
+        """Registers a function, which may be async. Its parameters and `payload` are those of `hourhand.handler`.
+
+        `alias` is the old name of a renamed kind. The function gets the jobs of both names.
+        """
+        names = [text('the kind, as in handler("app.close")', kind)]
+        if alias is not None:
+            names.append(text("alias", alias))
+        for name in names:
+            check_kind(name)
+        require(alias != kind, "alias is the old name of a renamed kind, so it must differ from the kind")
         require(not steps, "a receiver has no steps, which need the sandbox: use hourhand.handler, and job.call")
 
         def register(function: F) -> F:
-            require(kind not in self._handlers, f"the kind {kind} has two functions: give one of them another kind")
-            self._handlers[kind] = inspected(kind, function, payload, {})
+            for name in names:
+                require(name not in self._handlers, f"the kind {name} has two functions: give one of them another kind")
+            self._handlers.update(dict.fromkeys(names, inspected(kind, function, payload, {})))
             return function
 
         return register

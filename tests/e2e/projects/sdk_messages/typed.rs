@@ -39,6 +39,13 @@ struct BadKind;
 struct Queue;
 
 #[derive(Job)]
+#[job(kind = "a", alias = "a")] //~ it must differ from the kind
+struct SameAlias;
+
+#[handler(kind = "order.close", typed, alias = "close")] //~ a typed handler has the alias of its job
+fn second_alias(_: CloseOrder) {}
+
+#[derive(Job)]
 #[job(kind = "a")]
 struct Generic<T>(T); //~ a job cannot be generic
 
