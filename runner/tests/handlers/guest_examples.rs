@@ -87,6 +87,7 @@ fn module_declares_the_settings_of_the_handler_attribute() {
     let expected = HandlerMetadata {
         cron: None,
         kind: Name::new("order_close").unwrap(),
+        alias: None,
         timeout_ms: Some(10_000),
         max_attempts: Some(5),
         backoff: None,

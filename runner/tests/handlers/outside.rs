@@ -158,6 +158,7 @@ impl Outside {
     fn grants(&self) -> Grants {
         let host = self.dir.path().canonicalize().expect("a real path");
         Grants {
+            aliases: Default::default(),
             http: HttpGrant {
                 allow: vec![OriginPattern::parse(&self.web.url("")).expect("an origin")],
                 private: vec!["127.0.0.1/32".parse().expect("a network")],

@@ -61,6 +61,7 @@ pub fn job(payload: impl Into<Bytes>) -> GuestJob {
         weight: 1,
         attempt_id: hourhand_sandbox::AttemptId::default(),
         steps: None,
+        aliases: Default::default(),
     }
 }
 

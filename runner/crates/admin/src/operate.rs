@@ -3,6 +3,7 @@
 
 pub mod act;
 pub mod actions;
+pub mod aliases;
 pub mod batches;
 pub mod bulk;
 pub mod canaries;

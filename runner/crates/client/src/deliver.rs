@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{ConcurrencyKey, DueTime, JobView, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
+use hourhand_store::records::aliases::KindAliasCache;
 use hourhand_store::{
     EnqueueDisposition, EnqueueReply, JobChange, JobRef, QueueSelection, Store, StoreError,
 };
@@ -26,6 +28,12 @@ pub(super) trait EnqueueStore: Send + Sync {
     /// As [`Store::alive_until`].
     fn alive_until(&self, silence: Duration) -> Option<Monotonic>;
 
+    /// As [`KindAliasCache::get`].
+    async fn aliases(&self) -> Result<KindAliases, StoreError>;
+
+    /// As [`KindAliasCache::last_read`].
+    fn last_aliases(&self) -> KindAliases;
+
     /// As [`hourhand_store::EnqueueJobs::enqueue`], but a prefetched job is no conflict.
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError>;
 
@@ -37,31 +45,44 @@ pub(super) trait EnqueueStore: Send + Sync {
     async fn backdate(&self, jobs: &[&NewJob]) -> Result<(), StoreError>;
 }
 
+pub(super) struct StoreWithAliases {
+    pub(super) store: Arc<dyn Store>,
+    pub(super) aliases: KindAliasCache,
+}
+
 #[async_trait]
-impl EnqueueStore for Arc<dyn Store> {
+impl EnqueueStore for StoreWithAliases {
     fn address(&self) -> String {
-        (**self).address()
+        self.store.address()
     }
 
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
-        (**self).alive_until(silence)
+        self.store.alive_until(silence)
+    }
+
+    async fn aliases(&self) -> Result<KindAliases, StoreError> {
+        self.aliases.get(&*self.store).await
+    }
+
+    fn last_aliases(&self) -> KindAliases {
+        self.aliases.last_read()
     }
 
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {
-        super::prefetched::enqueue(&**self, jobs).await
+        super::prefetched::enqueue(&*self.store, jobs).await
     }
 
     async fn find(&self, queue: &Name, id: &JobId) -> Result<Option<JobView>, StoreError> {
-        Ok((**self).find(Some(queue), id).await?.into_iter().next())
+        Ok(self.store.find(Some(queue), id).await?.into_iter().next())
     }
 
     async fn backdate(&self, jobs: &[&NewJob]) -> Result<(), StoreError> {
-        let now_ms = self.counts_of(QueueSelection::None).await?.now_ms;
+        let now_ms = self.store.counts_of(QueueSelection::None).await?.now_ms;
 
         let mut late_jobs_by_due_ms = BTreeMap::<_, Vec<_>>::new();
         for job in jobs {
             let Some(id) = &job.id else { continue };
-            let Some(view) = EnqueueStore::find(self, &job.queue, id).await? else {
+            let Some(view) = self.find(&job.queue, id).await? else {
                 continue;
             };
 
@@ -79,7 +100,8 @@ impl EnqueueStore for Arc<dyn Store> {
         }
 
         for (due_ms, jobs) in late_jobs_by_due_ms {
-            self.change(&jobs, JobChange::Reschedule(DueTime::At(due_ms)), "spool")
+            self.store
+                .change(&jobs, JobChange::Reschedule(DueTime::At(due_ms)), "spool")
                 .await?;
         }
         Ok(())
@@ -169,6 +191,11 @@ pub(super) async fn deliver(
     deadline: ReplyDeadline,
 ) -> Result<Vec<EnqueueReply>, StoreError> {
     let call = async {
+        let aliases = store.aliases().await?;
+        for item in &mut *pending {
+            aliases.apply_to_job(&mut item.job);
+        }
+
         backdate_ordered_jobs(store, pending).await?;
         enqueue_without_duplicates(store, pending).await
     };

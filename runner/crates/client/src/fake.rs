@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{Job, JobMarks, JobState, JobView, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
@@ -55,6 +56,14 @@ impl EnqueueStore for FakeStore {
 
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
         (*self.behaviour.lock() == FakeStoreBehaviour::Distant).then(|| monotonic() + silence)
+    }
+
+    async fn aliases(&self) -> Result<KindAliases, StoreError> {
+        Ok(self.last_aliases())
+    }
+
+    fn last_aliases(&self) -> KindAliases {
+        KindAliases::default()
     }
 
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<EnqueueReply>, StoreError> {

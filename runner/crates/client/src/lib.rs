@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::job::{NewJob, facts};
 use hourhand_core::names::JobId;
@@ -18,10 +19,11 @@ pub use hourhand_sqlite::spool::{
     Spool, SpoolCounts, SpoolDeleteOutcome, SpoolEntry, SpoolError, SpoolOptions,
 };
 use hourhand_store::checks::check_batch;
+use hourhand_store::records::aliases::KindAliasCache;
 use hourhand_store::{EnqueueDisposition, EnqueueReply, Store, StoreError};
 use parking_lot::RwLock;
 
-use self::deliver::{EnqueueStore, ReplyDeadline, deliver, prepare_first_send};
+use self::deliver::{EnqueueStore, ReplyDeadline, StoreWithAliases, deliver, prepare_first_send};
 use self::drain::SpoolDrainScope;
 
 pub mod conflict;
@@ -143,7 +145,8 @@ impl SpoolReason {
 impl Client {
     /// A client without a spool: errors of the store go to the caller.
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self::from_enqueue_store(Arc::new(store))
+        let aliases = KindAliasCache::default();
+        Self::from_enqueue_store(Arc::new(StoreWithAliases { store, aliases }))
     }
 
     fn from_enqueue_store(store: Arc<dyn EnqueueStore>) -> Self {
@@ -164,8 +167,23 @@ impl Client {
         self.spool.read().clone()
     }
 
+    /// The aliases of renamed kinds.
+    #[doc(hidden)]
+    pub async fn aliases(&self) -> Result<KindAliases, StoreError> {
+        self.store.aliases().await
+    }
+
+    /// Gives jobs the kinds and queues under which they are stored, by the aliases that the last call has used.
+    #[doc(hidden)]
+    pub fn use_stored_names(&self, jobs: &mut [NewJob]) {
+        let aliases = self.store.last_aliases();
+        for job in jobs {
+            aliases.apply_to_job(job);
+        }
+    }
+
     /// Enqueues up to [`BATCH_MAX`](hourhand_store::BATCH_MAX) jobs, all or none, and returns an answer for each, in
-    /// order.
+    /// order. A job of a renamed kind is stored under the kind's alias.
     ///
     /// With a spool, jobs without an id get one, and the store has [`ANSWER_WITHIN`] to answer. After five failed calls
     /// in a row it is not asked for 30 s. Jobs that wait in the spool are sent first, for a second at most; if some are
@@ -183,7 +201,8 @@ impl Client {
     #[doc(hidden)]
     pub async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<AcceptedJob>, EnqueueError> {
         let Some(spool) = self.spool() else {
-            let replies = self.store.enqueue(jobs).await?;
+            let aliases = self.store.aliases().await?;
+            let replies = self.store.enqueue(&with_aliases(jobs, &aliases)).await?;
             return Ok(accepted_by_store(replies));
         };
         if jobs.is_empty() {
@@ -392,6 +411,17 @@ fn check_caller_metadata(jobs: &[NewJob]) -> Result<Cow<'_, [NewJob]>, StoreErro
         }
     }
     Ok(checked)
+}
+
+/// The jobs with the names under which they are stored. They are copied only if one is of a renamed kind.
+fn with_aliases<'a>(jobs: &'a [NewJob], aliases: &KindAliases) -> Cow<'a, [NewJob]> {
+    let mut renamed = Cow::Borrowed(jobs);
+    for (index, job) in jobs.iter().enumerate() {
+        if aliases.alias_of(&job.kind).is_some() {
+            aliases.apply_to_job(&mut renamed.to_mut()[index]);
+        }
+    }
+    renamed
 }
 
 /// Whether another attempt before `until` is useless.

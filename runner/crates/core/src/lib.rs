@@ -1,6 +1,7 @@
 //! What all parts of Hourhand share: jobs, names, outcomes and the clock. Programs use it through
 //! the crate `hourhand`.
 
+pub mod aliases;
 pub mod backoff;
 pub mod clock;
 pub mod cpu_usage;

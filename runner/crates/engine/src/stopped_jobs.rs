@@ -338,7 +338,7 @@ async fn replay_stored_steps(
         grants: handler.grants.clone(),
         ..AttemptGrantsAndServices::default()
     };
-    let guest = build_guest_job(&executor.served.namespace, job, handler);
+    let guest = build_guest_job(&executor.served, job, handler);
     let limits = effective_limits(job, handler);
     let run = executor.sandbox.run_with(
         &handler.module,

@@ -1,5 +1,6 @@
 //! Background work: pruning, draining the spool, and reclaiming the jobs of lost runners.
 
+pub(crate) mod aliases;
 pub(crate) mod databases;
 mod election;
 pub(crate) mod lease_recovery;

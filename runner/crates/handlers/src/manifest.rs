@@ -4,6 +4,7 @@
 //! operator's limits in `hourhand.toml` ([`operator`]). The smallest value applies. [`parse`] reads a manifest, and
 //! [`effective`] combines the three.
 
+mod alias;
 mod allow;
 mod databases;
 pub(crate) mod early_reads;
@@ -36,6 +37,7 @@ use hourhand_util::{secret_source, units};
 
 use crate::canary::CanaryRamp;
 
+pub use alias::AliasSetting;
 pub(crate) use effective::declared_schedule;
 pub use effective::{
     EffectiveHandlerSettings, effective_settings, effective_settings_by_kind, served_kinds,
@@ -65,6 +67,8 @@ pub struct Manifest {
     pub file: String,
     /// The kinds that the module serves, and the location of the key for messages.
     pub kinds: Option<(Vec<Name>, String)>,
+    /// The old names of those kinds, and the location of the key for messages.
+    pub alias: Option<(AliasSetting, String)>,
     /// Wall time of an attempt, in milliseconds.
     pub timeout_ms: Option<u64>,
     /// The memory limit of a job, in bytes.
@@ -218,6 +222,7 @@ pub fn parse(file_name: &str, text: &str) -> Result<Manifest, ValidationErrors> 
     let manifest = Manifest {
         file: file_name.to_owned(),
         kinds: keys.take("kinds", |item| read_kinds(item, is_webhook)),
+        alias: keys.take("alias", alias::read),
         timeout_ms: keys.take("timeout", read_timeout),
         memory_bytes: keys.take("memory", read_memory_limit),
         output_bytes: keys.take("output", read_output_limit),

@@ -40,13 +40,14 @@ pub fn parse(text: &str, is_webhook: bool) -> Result<Name, KindPatternError> {
     Name::new(name).map_err(KindPatternError::InvalidName)
 }
 
+/// Whether an entry of `kinds` is a pattern.
+pub fn is_pattern(served: &Name) -> bool {
+    served.as_str().ends_with('.')
+}
+
 /// An entry of `kinds` as a manifest has it.
 pub fn format(served: &Name) -> String {
-    let wildcard = if served.as_str().ends_with('.') {
-        "*"
-    } else {
-        ""
-    };
+    let wildcard = if is_pattern(served) { "*" } else { "" };
     format!("{served}{wildcard}")
 }
 

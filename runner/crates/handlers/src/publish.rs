@@ -56,6 +56,7 @@ impl HandlersSnapshotBuilder {
         };
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
+        next.aliases = next.declared_aliases();
         self.remember_steps(&next);
         self.add_last_with_steps(&mut next, build_handlers);
 

@@ -5,6 +5,7 @@
 //! both in one step, so a slot fires once however many runners there are. Pure, no IO.
 
 use bytes::Bytes;
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::job::facts::{
     META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR, ReservedMetadata,
 };
@@ -142,6 +143,11 @@ impl Schedule {
     /// When a newer version of Hourhand has written an expression that this one does not know.
     pub fn times(&self) -> Result<ScheduleTimes, ScheduleTimesError> {
         ScheduleTimes::parse_stored(&self.cron, &self.tz)
+    }
+
+    /// Gives the schedule the kind and the queue under which its jobs are stored.
+    pub fn use_stored_names(&mut self, aliases: &KindAliases) {
+        aliases.apply(&mut self.kind, &mut self.queue);
     }
 
     /// Whether `other` may take this schedule's name. A bound token can't keep a name from an

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
@@ -350,6 +351,8 @@ pub struct HandlersSnapshot {
     pub reserved_kinds: BTreeSet<Name>,
     /// The kinds that are served.
     pub kinds: BTreeMap<Name, KindHandlerVersions>,
+    /// The aliases of its renamed kinds, including those that only a candidate has renamed.
+    pub aliases: KindAliases,
     /// Every module with its state, by kind.
     pub files: Vec<HandlerStatus>,
     /// The files without effect that `files` doesn't list as broken.
@@ -379,6 +382,22 @@ impl HandlersSnapshot {
     pub fn handlers_and_candidates(&self) -> impl Iterator<Item = (&Name, &Arc<Handler>)> {
         let candidates = self.candidates().map(|(kind, it)| (kind, &it.handler));
         self.handlers().chain(candidates)
+    }
+
+    /// The aliases that its handlers declare. A module can't redirect the jobs of a kind that another module serves.
+    pub(crate) fn declared_aliases(&self) -> KindAliases {
+        let mut aliases = BTreeMap::new();
+        for (stored_kind, handler) in self.handlers_and_candidates() {
+            for kind in handler.grants.aliases.new_names(stored_kind.as_str()) {
+                if self
+                    .handler(kind)
+                    .is_none_or(|other| other.name == handler.name)
+                {
+                    aliases.insert(kind.clone(), stored_kind.clone());
+                }
+            }
+        }
+        aliases.into()
     }
 
     /// Whether a release serves the kind.

@@ -4,6 +4,7 @@
 //! white space and repeated keys. Unknown and repeated keys are errors. `null` means "not given", but a payload of `null`
 //! is the text `null`. A value of another type is accepted if it has one meaning, such as a number as an id.
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::job::{ConcurrencyKey, DueTime, IdReservation, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
@@ -217,6 +218,30 @@ pub struct CancelOrRescheduleTarget {
     pub kind: Option<Name>,
     pub queue: Option<Name>,
     pub due: Option<DueTime>,
+    /// The target means a job under either name of a renamed kind.
+    pub aliases: KindAliases,
+}
+
+impl CancelOrRescheduleTarget {
+    /// The target with the names under which jobs are stored.
+    pub fn with_aliases(self, aliases: &KindAliases) -> Self {
+        let stored_name = |name: Name| aliases.stored_name(&name).clone();
+        Self {
+            kind: self.kind.map(stored_name),
+            queue: self.queue.map(stored_name),
+            aliases: aliases.clone(),
+            ..self
+        }
+    }
+
+    /// Whether it may mean a job with this kind and queue.
+    pub fn matches(&self, kind: &Name, queue: &Name) -> bool {
+        let is_match = |wanted: &Option<Name>, name| {
+            let stored_name = self.aliases.stored_name(name);
+            wanted.as_ref().is_none_or(|wanted| wanted == stored_name)
+        };
+        is_match(&self.kind, kind) && is_match(&self.queue, queue)
+    }
 }
 
 /// Parses a target. The other keys of a job are ignored, so that the JSON of an enqueue also cancels its job.
@@ -237,6 +262,7 @@ pub fn parse_target(text: &[u8], now_ms: u64) -> Result<CancelOrRescheduleTarget
         kind: optional_name("kind")?,
         queue: optional_name("queue")?,
         due: parse_due_time(&fields, now_ms)?,
+        aliases: KindAliases::default(),
     })
 }
 

@@ -8,6 +8,8 @@ pub(crate) mod secret_text;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use hourhand_core::aliases::KindAliases;
+
 pub use crate::capabilities::http::connect::certificate::ClientCertificate;
 pub use crate::capabilities::http::grant::{HttpAllowSettings, HttpGrant, private_networks};
 pub use crate::capabilities::http::origin::{HttpScheme, OriginPattern};
@@ -47,9 +49,19 @@ pub struct Grants {
     pub webhook: Option<Arc<WebhookEndpointSettings>>,
     /// The file name of the manifest that applies; `None` if there is none.
     pub manifest: Option<String>,
+    /// The aliases that the handler's module or manifest declares.
+    pub aliases: KindAliases,
 }
 
 impl Grants {
+    /// The kind that a module sees for a job of this stored kind: its one new name there, if it has one.
+    pub(crate) fn guest_kind<'a>(&'a self, stored_kind: &'a str) -> &'a str {
+        match self.aliases.new_names(stored_kind).next() {
+            Some(kind) => kind.as_str(),
+            None => stored_kind,
+        }
+    }
+
     /// The manifest that a missing grant belongs into: the one that applies, or a new one for `module`.
     pub(crate) fn manifest_file_for(&self, module: &str) -> String {
         self.manifest

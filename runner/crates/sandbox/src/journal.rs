@@ -5,6 +5,7 @@
 //! no side effects: its requests and statements are answered from the journal, and its jobs and state are never committed.
 
 use bytes::Bytes;
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -95,6 +96,8 @@ pub struct RecordedJob {
     run_key: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     steps: Vec<RecordedStep>,
+    #[serde(default, skip_serializing_if = "KindAliases::is_empty")]
+    aliases: KindAliases,
 }
 
 /// The inputs that a run received while it ran.
@@ -186,6 +189,7 @@ impl Journal {
             facts: job.facts,
             payload: job.payload.bytes(),
             weight: 1,
+            aliases: job.aliases,
             attempt_id: AttemptId {
                 record,
                 session: session.into(),
@@ -224,6 +228,7 @@ impl RecordedJob {
             run: (*record, session.to_string(), *token),
             run_key: job.steps.as_ref().map(|run| run.key.clone()),
             steps: done.map(RecordedStep::from_step).collect(),
+            aliases: job.aliases.clone(),
         }
     }
 }

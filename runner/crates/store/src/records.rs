@@ -1,5 +1,6 @@
 //! What a store keeps beside jobs: state, schedules, canaries, journals, tokens and counts of runs.
 
+pub mod aliases;
 pub mod canaries;
 pub mod journals;
 pub mod minutes;

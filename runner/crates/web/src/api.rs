@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, watch};
 use self::access::{limits, origin, sign_in, tokens};
 
 pub mod access;
+mod aliases;
 pub(crate) mod body;
 pub(crate) mod bulks;
 pub(crate) mod call;
@@ -91,7 +92,7 @@ pub struct StoreWithCaches {
     pub store: Arc<dyn Store>,
     pub stats_cache: Arc<StoreStatsCache>,
     pub(crate) health_cache: HealthVerdictCache,
-    client: Client,
+    pub(crate) client: Client,
     metrics: MetricsPageRenderer,
 }
 

@@ -2,6 +2,7 @@
 
 use hourhand_core::names::{JobId, Name};
 use hourhand_sqlite::spool::{Spool, SpoolEntry};
+use hourhand_store::records::aliases;
 use hourhand_store::{Store, StoreError};
 
 const PAGE_SIZE: u64 = 1_000;
@@ -44,8 +45,13 @@ pub async fn check_not_spooled(
         .await
         .unwrap_or_default();
 
-    let is_target =
-        |job: &SpoolEntry| queue.is_none_or(|queue| queue.as_str() == job.queue) && is_own(job);
+    // A spooled job of a renamed kind gets its alias only when it is sent.
+    let aliases = aliases::read(store).await?;
+    let is_in = |queue: &Name, job: &SpoolEntry| {
+        let mut new_names = aliases.new_names(queue.as_str());
+        queue.as_str() == job.queue || new_names.any(|name| name.as_str() == job.queue)
+    };
+    let is_target = |job: &SpoolEntry| queue.is_none_or(|queue| is_in(queue, job)) && is_own(job);
     let Some(job) = spooled.into_iter().find(is_target) else {
         return Ok(());
     };

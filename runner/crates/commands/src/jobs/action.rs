@@ -1,6 +1,7 @@
 //! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
 
 use hourhand_admin::operate::act::{JobChangeOut, change_jobs_by_id};
+use hourhand_admin::operate::aliases::stored_name_of_flag;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::spooled;
 use hourhand_admin::operate::spooled::JobInSpoolCheckError;
@@ -30,6 +31,8 @@ pub(crate) async fn change_jobs(
     keep_or_free_ids: KeepOrFreeJobIds,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
+    let queue = stored_name_of_flag(&*store, queue, ids.first()).await?;
+    let queue = queue.as_ref();
     check_not_spooled(context, &*store, ids, queue).await?;
     warn_if_moved(&*store).await;
 

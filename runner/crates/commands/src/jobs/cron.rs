@@ -15,6 +15,7 @@ use hourhand_handlers::schedule::{
     Schedule, ScheduleOrigin, ScheduleRecord, ScheduleTimes, SpentSchedulePeriods, UnparsedSchedule,
 };
 use hourhand_store::Store;
+use hourhand_store::records::aliases;
 use serde::Serialize;
 
 use crate::context::CommandContext;
@@ -363,9 +364,10 @@ async fn add_schedule(context: &mut CommandContext, args: &CronAddArgs) -> Resul
     if args.payload.is_some() {
         unparsed.parts.insert("payload", text);
     }
-    let schedule = parse_schedule(&unparsed, &args.name)?;
+    let mut schedule = parse_schedule(&unparsed, &args.name)?;
 
     let store = context.open_or_create_store()?;
+    schedule.use_stored_names(&aliases::read(&*store).await?);
     let source = context.machine.job_source();
     let guard = |existing: &ScheduleRecord| {
         if args.replace {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
+use hourhand_admin::operate::aliases::stored_name_of_flag;
 use hourhand_admin::operate::bulk::{BulkChangeCounts, change_all, cutoff_ms};
 use hourhand_admin::operate::dead::{
     DeadLetterCountAndTimeRange, NO_ERROR_GROUP, coarse_error_group, error_group,
@@ -14,7 +15,7 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{JobChange, JobListQuery};
+use hourhand_store::{JobChange, JobListQuery, Store};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
@@ -119,16 +120,20 @@ pub async fn run(
     }
 }
 
-fn dead_letter_query(filter: &DeadLetterFilterArgs, since_ms: Option<u64>) -> JobListQuery {
-    JobListQuery {
-        queue: filter.queue.clone(),
-        kind: filter.kind.clone(),
+async fn dead_letter_query(
+    store: &dyn Store,
+    filter: &DeadLetterFilterArgs,
+    since_ms: Option<u64>,
+) -> Result<JobListQuery, ActionError> {
+    Ok(JobListQuery {
+        queue: stored_name_of_flag(store, filter.queue.as_ref(), None).await?,
+        kind: stored_name_of_flag(store, filter.kind.as_ref(), None).await?,
         states: vec![JobState::Dead],
         error: filter.error.clone(),
         since_ms,
         limit: PAGE_MAX as usize,
         ..JobListQuery::default()
-    }
+    })
 }
 
 async fn list_dead_letters(
@@ -139,7 +144,7 @@ async fn list_dead_letters(
 ) -> Result<ExitCode, ActionError> {
     let since = parse_since(filter.since.as_deref())?;
     let store = context.open_store()?;
-    let mut query = dead_letter_query(filter, since.resolve_ms(&*store).await?);
+    let mut query = dead_letter_query(&*store, filter, since.resolve_ms(&*store).await?).await?;
     let Some(by) = by else {
         query.cursor.clone_from(&page.cursor);
         return listing::print_jobs(
@@ -300,7 +305,7 @@ async fn change_dead_letters(
 
     let since = parse_since(filter.since.as_deref())?;
     let store = context.open_store()?;
-    let query = dead_letter_query(filter, since.resolve_ms(&*store).await?);
+    let query = dead_letter_query(&*store, filter, since.resolve_ms(&*store).await?).await?;
     // Jobs that die later, maybe because of this retry, are not selected.
     let change = change_until(cutoff_ms(&*store).await?);
 

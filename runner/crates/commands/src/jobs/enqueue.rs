@@ -216,6 +216,8 @@ pub(super) async fn enqueue_and_print(
         .enqueue_checked(&jobs)
         .await
         .map_err(|error| explain_error(error, &job))?;
+    client.use_stored_names(&mut jobs);
+    let job = &jobs[0];
 
     let last_job_answer = answers.get(1);
     if let Some(answer) = last_job_answer {
@@ -261,7 +263,7 @@ pub(super) async fn enqueue_and_print(
     }
 
     if is_awaited {
-        wait_and_print_outcome(context, &*store, &job, answer).await
+        wait_and_print_outcome(context, &*store, job, answer).await
     } else {
         Ok(ExitCode::Done)
     }

@@ -7,6 +7,7 @@ use std::slice;
 use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
+use hourhand_admin::operate::aliases::stored_name_of_flag;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{
     RemovedJobOut, find_job, locate_job, queue_of_unfinished, read_wait_reasons, removed_jobs,
@@ -16,7 +17,7 @@ use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{JobState, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_input::job_in::parse_time_or_delay;
-use hourhand_store::{JobAmendment, JobChange};
+use hourhand_store::{JobAmendment, JobChange, Store};
 
 use super::action::{self, KeepOrFreeJobIds};
 use super::listing;
@@ -127,6 +128,16 @@ pub struct SingleJobArgs {
     queue: Option<Name>,
 }
 
+impl SingleJobArgs {
+    /// The job with the queue that `--queue` stands for, which may be the alias of a renamed kind.
+    async fn resolve(&self, store: &dyn Store) -> Result<Self, ActionError> {
+        Ok(Self {
+            id: self.id.clone(),
+            queue: stored_name_of_flag(store, self.queue.as_ref(), Some(&self.id)).await?,
+        })
+    }
+}
+
 /// A job and its new payload.
 #[derive(Debug, Args)]
 pub struct JobEditArgs {
@@ -196,9 +207,7 @@ pub async fn run(
     match command {
         JobCommand::List(args) => list_jobs(context, args).await,
         JobCommand::Show(job) => show_job(context, job).await,
-        JobCommand::Logs { job, follow } => {
-            logs::run(context, job.queue.as_ref(), &job.id, *follow).await
-        }
+        JobCommand::Logs { job, follow } => logs::run(context, job, *follow).await,
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(selection) => {
             change_selected_jobs(context, SelectionCommand::Cancel, selection).await
@@ -263,6 +272,7 @@ async fn show_job(
     job: &SingleJobArgs,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
+    let job = job.resolve(&*store).await?;
     let queue = queue_of_unfinished(&*store, job.queue.as_ref(), &job.id).await?;
     let view = match find_job(&*store, queue.as_ref(), &job.id).await {
         Err(error) if error.code == ExitCode::NotFound && context.out.is_json() => {
@@ -328,15 +338,16 @@ async fn edit_job(
     let deadline = deadline.map_err(|error| ActionError::usage(format!("--deadline: {error}")))?;
 
     let store = context.open_store()?;
+    let job = args.job.resolve(&*store).await?;
     action::check_not_spooled(
         context,
         &*store,
-        slice::from_ref(&args.job.id),
-        args.job.queue.as_ref(),
+        slice::from_ref(&job.id),
+        job.queue.as_ref(),
     )
     .await?;
 
-    let job_ref = locate_job(&*store, args.job.queue.as_ref(), &args.job.id).await?;
+    let job_ref = locate_job(&*store, job.queue.as_ref(), &job.id).await?;
     let edit = JobAmendment {
         payload,
         priority: args.priority,
@@ -365,6 +376,7 @@ async fn wake_run(
     job: &SingleJobArgs,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
+    let job = job.resolve(&*store).await?;
     let view = find_job(&*store, job.queue.as_ref(), &job.id).await?;
     let step = act::wake(&*store, &view, &context.machine.job_source()).await?;
 
@@ -389,6 +401,7 @@ async fn reschedule_job(
 ) -> Result<ExitCode, ActionError> {
     let due = parse_due(delay, at)?;
     let store = context.open_store()?;
+    let job = job.resolve(&*store).await?;
     action::check_not_spooled(
         context,
         &*store,

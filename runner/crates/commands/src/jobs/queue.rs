@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use hourhand_admin::json::stats_out::{QueueAndRunnerStatsOut, QueueCountsOut};
 use hourhand_admin::operate::actions;
+use hourhand_admin::operate::aliases::stored_name;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::queues::{
     QueueDetailsOut, QueuePausedOut, no_such_queue, pause, queue_details_out,
@@ -10,6 +11,7 @@ use hourhand_admin::operate::queues::{
 };
 use hourhand_admin::operate::schedules::{read_upcoming_jobs, restore_purged_jobs};
 use hourhand_core::names::Name;
+use hourhand_store::records::aliases;
 use hourhand_store::{QueueSelection, RegisteredSessions, Store};
 use serde::Serialize;
 
@@ -65,10 +67,18 @@ pub async fn run(
         context.open_store()?
     };
 
+    let resolve = async |queue| {
+        let aliases = aliases::read(&*store).await?;
+        stored_name(&*store, &aliases, queue, None).await
+    };
+
     match command {
         QueueCommand::List => list_queues(context, &*store).await?,
-        QueueCommand::Show { queue } => show_queue(context, &*store, queue).await?,
+        QueueCommand::Show { queue } => {
+            show_queue(context, &*store, &resolve(queue).await?).await?
+        }
         QueueCommand::Pause { queue } => {
+            let queue = &resolve(queue).await?;
             let has_jobs = pause(&*store, queue).await?;
             if !has_jobs {
                 print_note(&format!(
@@ -79,10 +89,13 @@ pub async fn run(
             super::cron::warn_of_backlogs_in_queue(&*store, queue).await;
         }
         QueueCommand::Resume { queue } => {
+            let queue = &resolve(queue).await?;
             resume(&*store, queue).await?;
             print_pause_state(context, queue, false);
         }
-        QueueCommand::Purge { queue, yes } => purge_queue(context, &*store, queue, *yes).await?,
+        QueueCommand::Purge { queue, yes } => {
+            purge_queue(context, &*store, &resolve(queue).await?, *yes).await?
+        }
     }
     Ok(ExitCode::Done)
 }

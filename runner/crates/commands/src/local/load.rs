@@ -196,13 +196,15 @@ impl LoadedHandlers {
         };
 
         let Some(kind) = kind else {
-            if handlers.len() != 1 {
-                return Err(TrialInputError(format!(
+            let is_stored_kind =
+                |handler: &&Arc<Handler>| self.snapshot.aliases.alias_of(&handler.kind).is_none();
+            return match Vec::from_iter(self.handlers().filter(is_stored_kind))[..] {
+                [only] => Ok(Arc::clone(only)),
+                _ => Err(TrialInputError(format!(
                     "expected a kind, as there are several: {}",
                     served_kinds()
-                )));
-            }
-            return Ok(self.handlers().next().cloned().expect("there is one"));
+                ))),
+            };
         };
 
         let handler = self

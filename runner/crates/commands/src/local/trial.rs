@@ -329,10 +329,12 @@ fn guest_job(
     now_ms: u64,
     done: &[Step],
 ) -> GuestJob {
-    let kind = &handler.kind;
+    let aliases = &handler.grants.aliases;
+    let kind = aliases.stored_name(&handler.kind);
     let due_ms = job.due_ms.unwrap_or(now_ms);
 
     GuestJob {
+        aliases: aliases.clone(),
         weight: 1,
         // Fixed, as the ids of enqueued jobs are derived from it.
         attempt_id: AttemptId {

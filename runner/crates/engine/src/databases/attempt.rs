@@ -368,7 +368,7 @@ impl DatabaseBackedAttempt {
 
         let children = std::mem::take(&mut written.children);
         match recheck_enqueued_jobs(
-            &build_guest_job(&self.context.executor.served.namespace, job, handler),
+            &build_guest_job(&self.context.executor.served, job, handler),
             &handler.grants,
             children,
         ) {

@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outbox::OutboxRowResult;
 use hourhand_core::throttled::LogThrottle;
 use hourhand_core::troubles::RunnerProblemKind;
 use hourhand_sql::outbox::{LockedOutboxTable, OutboxRow, OutboxSettings};
+use hourhand_store::records::aliases::KindAliasCache;
 use hourhand_store::{ApplyOutboxRows, Retention, StoreError};
 use hourhand_telemetry::metrics::DrainedOutboxRowCounts;
 
@@ -26,6 +28,7 @@ pub(super) struct OutboxBatchProcessor {
     pub(super) outbox_settings: OutboxSettings,
     pub(super) reader: OutboxBatchReader,
     retention: Retention,
+    aliases: KindAliasCache,
     /// For each of [`OutboxRowResult::IGNORED`], so that frequent cancels without a job hide no lost enqueue.
     ignored_log_throttles: [LogThrottle; 3],
 }
@@ -50,6 +53,7 @@ impl OutboxBatchProcessor {
             outbox_settings,
             reader: OutboxBatchReader::default(),
             retention,
+            aliases: KindAliasCache::default(),
             ignored_log_throttles: std::array::from_fn(|_| LogThrottle::new()),
         }
     }
@@ -82,7 +86,8 @@ impl OutboxBatchProcessor {
         let second_offset = DatabaseToStoreClockOffset::measure(store_time, database_time);
         let offset = mark.smoothed_offset(first_offset.min(second_offset), oldest_insert);
 
-        let mut parsed = self.parse_rows(&rows, &mark, offset);
+        let aliases = self.aliases.get(store).await?;
+        let mut parsed = self.parse_rows(&rows, &mark, offset, &aliases);
         let sender = self.sender(store);
         let context = sender
             .read_plan_context(&parsed.requests, store_now(), mark.last_loss(suspicion))
@@ -141,6 +146,7 @@ impl OutboxBatchProcessor {
         batch_context: &OutboxPlanContext<'_>,
     ) -> Result<(), OutboxDrainError> {
         let in_batch: HashSet<i64> = batch.iter().map(|row| row.seq).collect();
+        let aliases = self.aliases.last_read();
         let mut cursor = -i64::MAX;
 
         loop {
@@ -151,7 +157,7 @@ impl OutboxBatchProcessor {
             cursor = last.seq;
             rows.retain(|row| !in_batch.contains(&row.seq));
 
-            let requests = self.parse_rows(&rows, mark, offset).requests;
+            let requests = self.parse_rows(&rows, mark, offset, &aliases).requests;
             let context = sender
                 .read_plan_context(&requests, batch_context.now, batch_context.lost_at)
                 .await?;
@@ -195,6 +201,7 @@ impl OutboxBatchProcessor {
         rows: &[OutboxRow],
         mark: &LastSentOutboxBatchMarker,
         offset: DatabaseToStoreClockOffset,
+        aliases: &KindAliases,
     ) -> ParsedOutboxBatch {
         let mut parsed = ParsedOutboxBatch::default();
         for row in rows {
@@ -207,7 +214,8 @@ impl OutboxBatchProcessor {
                 inserted_at: inserted_at.to_store_time(offset),
                 ordered_at: parsed.newest_insert.to_store_time(offset),
             };
-            match ParsedOutboxRow::parse(row, times, &self.database, &self.outbox_settings) {
+            match ParsedOutboxRow::parse(row, times, &self.database, &self.outbox_settings, aliases)
+            {
                 Ok(request) => parsed.requests.push(request),
                 Err(reason) => _ = parsed.outcomes.insert(row.seq, Err(reason)),
             }

@@ -70,7 +70,10 @@ async fn find_jobs_with_id(
             RequestedOutboxAction::Enqueue { job, .. } => queues.insert(&job.queue),
             RequestedOutboxAction::Cancel(target)
             | RequestedOutboxAction::Reschedule(target, _) => match &target.queue {
-                Some(queue) => queues.insert(queue),
+                Some(queue) => {
+                    queues.extend(target.aliases.new_names(queue.as_str()));
+                    queues.insert(queue)
+                }
                 None => return store.find(None, id).await,
             },
         };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::hex;
 use hourhand_core::job::facts::{self, META_DEADLINE, META_EXPIRES, META_OUTBOX_ROW};
@@ -85,6 +86,7 @@ impl ParsedOutboxRow {
         times: OutboxRowTimestamps,
         database: &Name,
         outbox_settings: &OutboxSettings,
+        aliases: &KindAliases,
     ) -> Result<Self, String> {
         if row.is_truncated {
             return Err(format!(
@@ -95,7 +97,7 @@ impl ParsedOutboxRow {
         let age = row.age();
         let read_at = monotonic();
         let inserted_wall_ms = clock::wall_ms().saturating_sub(age.as_millis() as u64);
-        let (id, action) = parse_action(row, inserted_wall_ms, database, outbox_settings)?;
+        let (id, action) = parse_action(row, inserted_wall_ms, database, outbox_settings, aliases)?;
 
         Ok(Self {
             row: row.id(),
@@ -197,9 +199,10 @@ fn parse_action(
     inserted_wall_ms: u64,
     database: &Name,
     outbox_settings: &OutboxSettings,
+    aliases: &KindAliases,
 ) -> Result<(JobId, RequestedOutboxAction), String> {
     let parse_target = || {
-        let target = job_in::parse_target(&row.job, inserted_wall_ms)?;
+        let target = job_in::parse_target(&row.job, inserted_wall_ms)?.with_aliases(aliases);
         check_listed(outbox_settings, target.kind.as_ref(), target.queue.as_ref())?;
         Ok::<_, String>(target)
     };
@@ -211,6 +214,7 @@ fn parse_action(
                 inserted_wall_ms,
                 &outbox_source(database),
             )?);
+            aliases.apply_to_job(&mut job);
             check_listed(outbox_settings, Some(&job.kind), Some(&job.queue))?;
 
             let has_explicit_id = job.id.is_some();

@@ -97,7 +97,7 @@ async fn run_job(executor: &Arc<JobExecutor>, job: &Arc<ActiveJob>) -> Settlemen
     }
 
     // 3. Run the handler in a new instance.
-    let guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
+    let guest_job = build_guest_job(&executor.served, job, &route.handler);
     let Some(mut attempt) = JobAttempt::begin(executor, job, &route, &guest_job).await else {
         return executor.retention.release(job);
     };

@@ -19,6 +19,7 @@ use hourhand_handlers::schedule::{
 };
 use hourhand_handlers::schedules_file::ParsedSchedulesFile;
 use hourhand_handlers::{HandlerFileStatus, HandlersSnapshot};
+use hourhand_store::records::aliases;
 use hourhand_store::{
     Page, QueueSelection, RunnerSessionStore, ScheduleChange, ScheduleChangeOutcome, SessionId,
     Store, StoreError, StoredSchedule,
@@ -227,6 +228,11 @@ impl DeclaredScheduleSyncer {
         };
         if !self.is_loaded || !(is_due || self.has_predecessor_stopped(store).await?) {
             return Ok(());
+        }
+
+        let aliases = self.served.updated_aliases(&aliases::read(store).await?);
+        for entry in self.entries.values_mut().flatten() {
+            entry.schedule.use_stored_names(&aliases);
         }
 
         let sessions = read_sessions(store).await?;
@@ -621,7 +627,9 @@ async fn read_module_schedules(
     for (_, handler) in snapshot.handlers() {
         if let Some(schedule) = &handler.schedule {
             let declared = handler.module.declared().iter();
-            let kinds = declared.map(|metadata| metadata.kind.clone()).collect();
+            let kinds = declared
+                .map(|metadata| metadata.stored_kind().clone())
+                .collect();
             modules.push((
                 handler.kind.clone(),
                 schedule.clone(),

@@ -2,8 +2,8 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::job::TokenBatchNameSuffix;
-use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, SandboxOutcome};
 use hourhand_core::steps::EVENT_BYTES_MAX;
 use hourhand_handlers::Handler;
@@ -12,12 +12,13 @@ use hourhand_store::ClaimedJob;
 
 use super::active_job::ActiveJob;
 use super::retention_policy::run_id;
+use super::served::ServedHandlers;
 use crate::databases::receipt::idempotency_key;
 use crate::run::retry_policy::backoff_fact;
 
 /// What the guest sees of its job.
 pub(crate) fn build_guest_job(
-    namespace: &Name,
+    served: &ServedHandlers,
     claimed: &ActiveJob,
     handler: &Handler,
 ) -> GuestJob {
@@ -35,7 +36,7 @@ pub(crate) fn build_guest_job(
     let jitter = id_hash as f64 / u64::MAX as f64;
     let backoff = backoff_fact(&handler.backoff, claimed.attempt, jitter);
 
-    let key = idempotency_key(namespace, job);
+    let key = idempotency_key(&served.namespace, job);
     let key_fact = (GuestJob::IDEMPOTENCY_KEY_FACT.to_owned(), key);
     let facts = trace_fact.into_iter().chain([backoff, key_fact]).collect();
 
@@ -45,7 +46,13 @@ pub(crate) fn build_guest_job(
         scope.remove_from(&mut meta, &mut payload);
     }
 
+    let aliases = match handler.grants.enqueue {
+        Some(_) => served.aliases(),
+        None => KindAliases::default(),
+    };
+
     GuestJob {
+        aliases,
         id: job.id.to_string(),
         kind: job.kind.to_string(),
         queue: job.queue.to_string(),

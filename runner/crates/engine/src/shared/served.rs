@@ -1,13 +1,15 @@
 //! What this runner serves: the kinds that have a handler, less those that its settings leave out.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use hourhand_config::RunnerSettings;
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::names::Name;
 use hourhand_handlers::{Handler, HandlerRegistry};
 use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::retention_policy::RetentionPolicy;
@@ -28,6 +30,8 @@ pub(crate) struct ServedHandlers {
     pub(crate) retention: RetentionPolicy,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reload_requests: Option<Arc<Notify>>,
+    /// The store's record, as [`AliasRecorder`](crate::upkeep::aliases::AliasRecorder) has read it last.
+    pub(crate) recorded_aliases: Mutex<KindAliases>,
     reporting: report::HandlerReportCache,
 }
 
@@ -43,6 +47,7 @@ impl ServedHandlers {
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
             reload_requests: settings.deploy.is_from_store().then(Arc::default),
+            recorded_aliases: Mutex::default(),
             reporting: report::HandlerReportCache::new(settings.deploy.is_from_store()),
         }
     }
@@ -85,6 +90,39 @@ impl ServedHandlers {
         let snapshot = self.registry.snapshot();
         let kinds = snapshot.kinds.keys().filter(|kind| self.allows_kind(kind));
         kinds.cloned().collect()
+    }
+
+    /// The aliases of all renamed kinds, by the last reading of their record.
+    pub(crate) fn aliases(&self) -> KindAliases {
+        self.updated_aliases(&self.recorded_aliases.lock())
+    }
+
+    /// The recorded aliases, with the changes that this runner's handlers make.
+    ///
+    /// An alias ends only when a handler serves the new name by itself, and not through a pattern. So it outlasts a
+    /// rollback, and applications that already use the new name keep working.
+    pub(crate) fn updated_aliases(&self, recorded: &KindAliases) -> KindAliases {
+        let snapshot = self.registry.snapshot();
+        if recorded.is_empty() && snapshot.aliases.is_empty() {
+            return KindAliases::default();
+        }
+
+        let mut aliases = BTreeMap::from(recorded.clone());
+        aliases.retain(|kind, _| {
+            let has_own_handler = snapshot
+                .handler(kind)
+                .is_some_and(|handler| handler.kind == *kind);
+            let is_renamed = snapshot.aliases.alias_of(kind).is_some();
+            is_renamed || !has_own_handler || !self.allows_kind(kind)
+        });
+
+        for (kind, alias) in snapshot.aliases.iter() {
+            // Otherwise a handler could redirect a kind that this runner must leave to others.
+            if self.allows_kind(kind) && self.allows_kind(alias) {
+                aliases.insert(kind.clone(), alias.clone());
+            }
+        }
+        aliases.into()
     }
 
     /// The reserve that the served kinds need on a runner with this many slots.

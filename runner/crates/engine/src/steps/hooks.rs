@@ -123,7 +123,7 @@ async fn attempt_step(
     job: &Arc<ActiveJob>,
     route: &HandlerVersionRoute,
 ) -> AttemptSettlement {
-    let guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
+    let guest_job = build_guest_job(&executor.served, job, &route.handler);
     let Some(mut attempt) = JobAttempt::begin(executor, job, route, &guest_job).await else {
         return released(executor, job);
     };

@@ -57,7 +57,7 @@ async fn send_job(
     route: &HandlerVersionRoute,
 ) -> Option<Settlement> {
     let key = webhook_key(&executor.served.namespace, &job.job);
-    let mut guest_job = build_guest_job(&executor.served.namespace, job, &route.handler);
+    let mut guest_job = build_guest_job(&executor.served, job, &route.handler);
     guest_job
         .facts
         .push((GuestJob::WEBHOOK_KEY_FACT.to_owned(), key));

@@ -32,6 +32,7 @@ use crate::shared::served::ServedHandlers;
 use crate::stand_ins::StandInCheck;
 use crate::steps::hooks::WorkflowHooks;
 use crate::stopped_jobs::StoppedJobCheck;
+use crate::upkeep::aliases::AliasRecorder;
 use crate::webhooks::origins::WebhookServerStatesByOrigin;
 
 /// The features' state, and the parts of the core that are listeners too.
@@ -105,7 +106,7 @@ impl RunnerFeatures {
 
     pub(super) fn heartbeat_listeners(
         &self,
-        served: &ServedHandlers,
+        served: &Arc<ServedHandlers>,
     ) -> Vec<Arc<dyn HeartbeatListener>> {
         vec![
             // First, because the loops that later listeners wake read the election.
@@ -113,6 +114,7 @@ impl RunnerFeatures {
             self.share.clone(),
             self.obstacles.clone(),
             served.retention.peers.clone(),
+            Arc::new(AliasRecorder::new(served.clone())),
             self.workflows.clone(),
             self.webhooks.clone(),
             self.schedule_data.clone(),

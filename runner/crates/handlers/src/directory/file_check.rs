@@ -346,11 +346,11 @@ fn check_format(
 
 /// The kinds for which a module declares steps.
 pub(crate) fn kinds_with_steps(bytes: &[u8]) -> Vec<Name> {
-    read_handler_metadata(bytes)
-        .into_iter()
-        .flatten()
-        .filter(|handler| handler.steps)
-        .map(|handler| handler.kind)
+    let declared = read_handler_metadata(bytes).unwrap_or_default();
+    let with_steps = declared.iter().filter(|handler| handler.steps);
+    with_steps
+        .flat_map(HandlerMetadata::names)
+        .cloned()
         .collect()
 }
 
@@ -360,6 +360,6 @@ pub fn kinds_with_schedules(bytes: &[u8]) -> Vec<Name> {
         .into_iter()
         .flatten()
         .filter(|handler| handler.cron.is_some())
-        .map(|handler| handler.kind)
+        .map(|handler| handler.stored_kind().clone())
         .collect()
 }

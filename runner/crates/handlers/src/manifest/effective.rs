@@ -14,7 +14,8 @@ use crate::schedule::{Schedule, UnparsedSchedule};
 
 use super::operator::RuntimeOperatorSettings;
 use super::{
-    FleetLimitSettings, Manifest, RecordingMode, RetentionOverrides, RetryOverrides, early_reads,
+    FleetLimitSettings, Manifest, RecordingMode, RetentionOverrides, RetryOverrides, alias,
+    early_reads,
 };
 
 /// The effective limits and grants of a handler.
@@ -56,11 +57,42 @@ pub struct EffectiveHandlerSettings {
     pub notes: Vec<String>,
 }
 
-/// The kinds that a module serves: those in its manifest, else those in its metadata, else the one in its file name.
+/// The kinds that a module serves, with both names of each renamed kind. Jobs have the new name in the store only if
+/// they were enqueued without knowledge of the alias.
 ///
 /// # Errors
-/// The manifest names a kind that the module lacks, or the file name is not a valid kind.
+/// The manifest names a kind that the module lacks or an alias that doesn't fit, or the file name is not a valid kind.
 pub fn served_kinds(
+    stem: &str,
+    declared: &[HandlerMetadata],
+    manifest: Option<&Manifest>,
+) -> Result<Vec<Name>, ValidationErrors> {
+    let mut kinds = named_kinds(stem, declared, manifest)?;
+
+    // A manifest's list is a limit, which a module can't widen by declaring an alias.
+    let limit = manifest
+        .and_then(|manifest| manifest.kinds.as_ref())
+        .filter(|_| !declared.is_empty());
+
+    let aliases = alias::of_kinds(&kinds, declared, manifest)?;
+    for (kind, alias) in aliases.iter() {
+        for name in [kind, alias] {
+            if kinds.contains(name) {
+                continue;
+            }
+            if let Some((_, location)) = limit {
+                return Err(ValidationErrors::one(format!(
+                    "{location}: expected both {kind} and its alias {alias}, got only one of them: add {name}"
+                )));
+            }
+            kinds.push(name.clone());
+        }
+    }
+    Ok(kinds)
+}
+
+/// The kinds in the manifest, else those in the module's metadata, else the one in its file name.
+fn named_kinds(
     stem: &str,
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
@@ -68,8 +100,9 @@ pub fn served_kinds(
     let declared_kinds = || declared.iter().map(|handler| &handler.kind);
 
     if let Some((kinds, location)) = manifest.and_then(|manifest| manifest.kinds.as_ref()) {
-        let is_unknown =
-            |kind: &&Name| !declared.is_empty() && !declared_kinds().any(|known| known == *kind);
+        let is_unknown = |kind: &&Name| {
+            !declared.is_empty() && !declared.iter().any(|handler| handler.has_name(kind))
+        };
         if let Some(unknown) = kinds.iter().find(is_unknown) {
             let available: Vec<&str> = declared_kinds().map(Name::as_str).collect();
             let available = available.join(", ");
@@ -101,10 +134,19 @@ pub fn effective_settings_by_kind(
     manifest: Option<&Manifest>,
     operator: &RuntimeOperatorSettings,
 ) -> Result<Vec<(Name, EffectiveHandlerSettings)>, ValidationErrors> {
+    let aliases = alias::of_kinds(kinds, declared, manifest)?;
+
     let mut by_kind = Vec::new();
     for kind in kinds {
-        let metadata = declared.iter().find(|handler| handler.kind == *kind);
-        let settings = effective_settings(kind, metadata, manifest, operator)?;
+        // A renamed kind keeps its bucket of state and its schedule, which are named after it.
+        let stored_kind = aliases.stored_name(kind);
+        let metadata = declared.iter().find(|handler| handler.has_name(kind));
+        let mut settings = effective_settings(stored_kind, metadata, manifest, operator)?;
+        if kind != stored_kind {
+            settings.schedule = None;
+        }
+
+        settings.grants.aliases = aliases.clone();
         by_kind.push((kind.clone(), settings));
     }
 

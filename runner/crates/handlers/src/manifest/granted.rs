@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{
     CertificateGrant, ClientCertificate, DirGrant, Grants, HttpGrant, OriginPattern, SecretGrant,
@@ -75,6 +76,7 @@ impl GrantResolver<'_> {
                 .collect(),
             hidden_pointers: manifest.record_without.clone(),
             webhook: None,
+            aliases: KindAliases::default(),
             manifest: (!manifest.file.is_empty()).then(|| manifest.file.clone()),
             http,
         };

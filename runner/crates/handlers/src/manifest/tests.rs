@@ -1,5 +1,6 @@
 //! Tests of manifests and operator limits: the meaning of each key, the error messages, and which layer wins.
 
+mod aliases;
 mod databases;
 mod targets;
 
@@ -110,6 +111,7 @@ fn module_metadata(asks: RequestedGrants) -> HandlerMetadata {
     HandlerMetadata {
         cron: None,
         kind: name("k"),
+        alias: None,
         timeout_ms: None,
         max_attempts: None,
         backoff: None,

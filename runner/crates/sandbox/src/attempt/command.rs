@@ -37,12 +37,13 @@ impl WasiCommandIo {
     pub(crate) fn new(
         name: &str,
         job: &GuestJob,
+        guest_kind: &str,
         deadline_ms: u64,
         result_bytes_max: usize,
     ) -> Self {
         Self {
             name: name.to_owned(),
-            variables: job_variables(job, deadline_ms),
+            variables: job_variables(job, guest_kind, deadline_ms),
             payload: job.payload.clone(),
             result: Arc::default(),
             result_bytes_max,
@@ -116,10 +117,10 @@ pub(crate) fn stderr_tail(log: &JobLog) -> Option<String> {
 }
 
 /// The variables that describe the job, each name once.
-fn job_variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
+fn job_variables(job: &GuestJob, guest_kind: &str, deadline_ms: u64) -> Vec<(String, String)> {
     let mut variables: Vec<(String, String)> = [
         ("ID", job.id.clone()),
-        ("KIND", job.kind.clone()),
+        ("KIND", guest_kind.to_owned()),
         ("QUEUE", job.queue.clone()),
         ("ATTEMPT", job.attempt.to_string()),
         ("MAX_ATTEMPTS", job.max_attempts.to_string()),
@@ -194,6 +195,7 @@ mod tests {
             facts: pairs(&[("traceparent", "00-a-b-01"), ("id", "of another")]),
             payload: Bytes::new(),
             weight: 1,
+            aliases: Default::default(),
             attempt_id: crate::AttemptId {
                 record: 1,
                 session: std::sync::Arc::from("s"),
@@ -211,7 +213,7 @@ mod tests {
             ("TEN-ANT", "b"),
             ("q\"", "\n"),
         ]);
-        let variables = job_variables(&job, 61_000);
+        let variables = job_variables(&job, &job.kind, 61_000);
         let value_of = |name: &str| {
             let found: Vec<&str> = variables
                 .iter()

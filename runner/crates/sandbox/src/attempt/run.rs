@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::HandlerEffects;
@@ -67,7 +68,7 @@ const HANDLES_MAX: usize = 10_000;
 pub struct GuestJob {
     /// The job's id.
     pub id: String,
-    /// Its kind.
+    /// Its kind in the store. The guest sees the new name of a renamed kind.
     pub kind: String,
     /// Its queue.
     pub queue: String,
@@ -91,6 +92,8 @@ pub struct GuestJob {
     pub weight: u32,
     /// `None` for a handler without steps.
     pub steps: Option<WorkflowRunHistory>,
+    /// The aliases of all renamed kinds, for the jobs that it enqueues.
+    pub aliases: KindAliases,
 }
 
 impl GuestJob {
@@ -230,6 +233,7 @@ impl Sandbox {
         );
         let memory = JobMemoryLimiter::new(Arc::clone(memory_budget), holder);
 
+        let guest_kind = gateway.grants.guest_kind(&job.kind).to_owned();
         let command = match module.entry_point() {
             HandlerEntryPoint::Component(_)
             | HandlerEntryPoint::Direct(_)
@@ -240,6 +244,7 @@ impl Sandbox {
                 Some(WasiCommandIo::new(
                     module.name(),
                     &job,
+                    &guest_kind,
                     deadline_ms,
                     limits.output_bytes,
                 ))
@@ -299,6 +304,7 @@ impl Sandbox {
                 &mut store,
                 module,
                 &job,
+                &guest_kind,
                 limits,
                 deadline_ms
             ));
@@ -552,6 +558,7 @@ async fn call_entry_point(
     store: &mut Store<GuestInstanceData>,
     module: &HandlerModule,
     job: &GuestJob,
+    guest_kind: &str,
     limits: &JobLimits,
     deadline_ms: u64,
 ) -> GuestCallResult {
@@ -559,7 +566,7 @@ async fn call_entry_point(
     let facts = borrow_pairs(&job.facts);
     let wit_job = Job {
         id: &job.id,
-        kind: &job.kind,
+        kind: guest_kind,
         queue: &job.queue,
         attempt: job.attempt,
         max_attempts: job.max_attempts,

@@ -26,6 +26,8 @@ const ENTRIES_MAX: usize = 256;
 pub struct HandlerMetadata {
     /// The kind that it serves.
     pub kind: Name,
+    /// The old name of the kind, which its jobs keep in the store.
+    pub alias: Option<Name>,
     /// Wall time of an attempt, in milliseconds.
     pub timeout_ms: Option<u64>,
     /// The maximum attempts of a job that doesn't set its own.
@@ -46,6 +48,23 @@ pub struct HandlerMetadata {
     pub requested: RequestedGrants,
     /// The variables that the module read during its build. One handler lists them for all.
     pub early_env: Vec<BuildTimeEnvRead>,
+}
+
+impl HandlerMetadata {
+    /// The name that its jobs have in the store.
+    pub fn stored_kind(&self) -> &Name {
+        self.alias.as_ref().unwrap_or(&self.kind)
+    }
+
+    /// Its alias, if it has one, and its kind. It serves both.
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
+        self.alias.iter().chain([&self.kind])
+    }
+
+    /// Whether `name` is its kind or its alias.
+    pub fn has_name(&self, name: &Name) -> bool {
+        self.names().any(|own| own == name)
+    }
 }
 
 /// A read of an environment variable by code outside of handlers, which runs before any manifest applies.
@@ -89,6 +108,7 @@ pub struct RequestedGrants {
 #[derive(Deserialize)]
 struct RawHandlerMetadata {
     kind: String,
+    alias: Option<Name>,
     timeout_ms: Option<u64>,
     max_attempts: Option<u32>,
     backoff: Option<RawBackoffSettings>,
@@ -172,10 +192,10 @@ pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, ModuleLoadEr
         .collect()
 }
 
-/// Refuses a module that declares a kind more than once.
+/// Refuses a module that declares a name more than once, as a kind or as an alias.
 pub(crate) fn check_unique_kinds(declared: &[HandlerMetadata]) -> Result<(), ModuleLoadError> {
     let mut seen = BTreeSet::new();
-    for HandlerMetadata { kind, .. } in declared {
+    for kind in declared.iter().flat_map(HandlerMetadata::names) {
         if !seen.insert(kind) {
             let message = format!("it declares kind {kind} more than once");
             return Err(ModuleLoadError::Refused(message));
@@ -211,6 +231,7 @@ fn validate_handler(unchecked: RawHandlerMetadata) -> Result<HandlerMetadata, St
     Ok(HandlerMetadata {
         cron: unchecked.cron.map(|cron| (cron, unchecked.tz)),
         kind,
+        alias: unchecked.alias,
         timeout_ms: unchecked.timeout_ms,
         max_attempts: unchecked.max_attempts,
         backoff,

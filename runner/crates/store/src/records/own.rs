@@ -53,10 +53,12 @@ pub enum InternalStateBucket {
     Steps,
     /// See [`SignInLinkKey`].
     Links,
+    /// See [`KindAliasesKey`].
+    Aliases,
 }
 
 impl InternalStateBucket {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::ReleasePieces,
         Self::ReleaseCatalog,
         Self::Charts,
@@ -66,6 +68,7 @@ impl InternalStateBucket {
         Self::Events,
         Self::Steps,
         Self::Links,
+        Self::Aliases,
     ];
 
     fn name_and_purpose(self) -> (&'static str, &'static str) {
@@ -82,6 +85,7 @@ impl InternalStateBucket {
                 "the steps of workflows",
             ),
             Self::Links => ("hourhand.links", "sign-in links"),
+            Self::Aliases => ("hourhand.aliases", "the aliases of renamed kinds"),
         }
     }
 
@@ -107,10 +111,13 @@ impl InternalStateBucket {
 
     /// Whether a store copy includes the bucket, like the state of handlers.
     ///
-    /// Outbox markers and results must follow the jobs, or all rows would be sent again. Release
-    /// files are copied separately, as the releases need them. All other buckets stay behind.
+    /// Outbox markers and results must follow the jobs, or all rows would be sent again, and so must
+    /// the aliases under which jobs are stored. Release files are copied separately, as the releases need them. All other buckets stay behind.
     pub fn is_copied(self) -> bool {
-        matches!(self, Self::OutboxMarks | Self::OutboxResults | Self::Steps)
+        matches!(
+            self,
+            Self::OutboxMarks | Self::OutboxResults | Self::Steps | Self::Aliases
+        )
     }
 }
 
@@ -161,6 +168,10 @@ pub struct FleetEventKey<'a>(pub &'a str);
 /// An unused link to the dashboard, by the hash of its code.
 #[derive(Debug)]
 pub struct SignInLinkKey<'a>(pub &'a str);
+
+/// The [aliases](super::aliases) of all renamed kinds.
+#[derive(Debug)]
+pub struct KindAliasesKey;
 
 impl InternalRecordKey for ReleaseChunkKey<'_> {
     const BUCKET: InternalStateBucket = InternalStateBucket::ReleasePieces;
@@ -242,6 +253,14 @@ impl InternalRecordKey for SignInLinkKey<'_> {
 
     fn text(&self) -> String {
         self.0.to_owned()
+    }
+}
+
+impl InternalRecordKey for KindAliasesKey {
+    const BUCKET: InternalStateBucket = InternalStateBucket::Aliases;
+
+    fn text(&self) -> String {
+        "kinds".to_owned()
     }
 }
 
@@ -374,6 +393,7 @@ mod tests {
 
         let shop = Name::new("shop").expect("a name");
         assert_eq!(place(&ReleaseChunkKey("ab", 3)), "hourhand.releases ab/3");
+        assert_eq!(place(&KindAliasesKey), "hourhand.aliases kinds");
         assert_eq!(place(&ReleaseFileKey("ab")), "hourhand.releases.catalog ab");
         assert_eq!(place(&ChartIntervalKey(10_080 + 29)), "hourhand.charts 2");
         assert_eq!(place(&OpenAlertsKey("ab")), "hourhand.alerts ab");

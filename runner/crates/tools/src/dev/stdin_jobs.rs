@@ -35,7 +35,7 @@ pub(super) fn enqueue_from_stdin(
 
         let event = match parse_job(&line, source) {
             Err(message) => DevSessionEvent::Note(message),
-            Ok(job) => enqueue(services, &job),
+            Ok(job) => enqueue(services, job),
         };
         if events.send(event).is_err() {
             return;
@@ -44,8 +44,11 @@ pub(super) fn enqueue_from_stdin(
 }
 
 /// Enqueues a job, and returns the event that reports the result.
-fn enqueue(services: &RunnerServices, job: &NewJob) -> DevSessionEvent {
-    let call = services.store.enqueue(std::slice::from_ref(job));
+fn enqueue(services: &RunnerServices, mut job: NewJob) -> DevSessionEvent {
+    let handlers = services.registry.snapshot();
+    handlers.aliases.apply_to_job(&mut job);
+
+    let call = services.store.enqueue(std::slice::from_ref(&job));
     let replies = match services.io.block_on(call) {
         Ok(replies) => replies,
         Err(error) => return DevSessionEvent::Note(format!("not enqueued: {error}")),
@@ -54,7 +57,6 @@ fn enqueue(services: &RunnerServices, job: &NewJob) -> DevSessionEvent {
         return DevSessionEvent::Note("the store returned no answer for the job".to_owned());
     };
 
-    let handlers = services.registry.snapshot();
     let served = handlers
         .kinds
         .keys()

@@ -298,8 +298,10 @@ async fn check_and_run_route(
 /// Runs a route, and records its changes as events. Enqueues and cancels are too frequent for that.
 async fn run_recorded(
     route: &ApiRoute,
-    call: AuthorizedApiRequest,
+    mut call: AuthorizedApiRequest,
 ) -> Result<BufferedHttpResponse, ApiError> {
+    super::aliases::resolve_names(route, &mut call).await?;
+
     let is_frequent = matches!(
         route.access,
         AccessRequirement::Role(TokenRole::Enqueue | TokenRole::Cancel)

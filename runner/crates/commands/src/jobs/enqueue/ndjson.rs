@@ -122,7 +122,9 @@ pub(super) async fn run(
         // The last job is enqueued at the end, so that it can't start before the file's jobs exist.
         match client.enqueue(std::slice::from_ref(&last)).await {
             Ok(mut answers) => {
-                result = super::check_conflicts(&*store, &[last], &answers).await;
+                let mut jobs = [last];
+                client.use_stored_names(&mut jobs);
+                result = super::check_conflicts(&*store, &jobs, &answers).await;
                 then = answers.pop();
             }
             Err(error) => result = Err(operate::enqueue::explain_error(error, &last)),
@@ -271,6 +273,7 @@ async fn enqueue_chunks(
             counts.unit = chunk.unit;
             failed_chunk_error(error, &chunk)
         })?;
+        client.use_stored_names(&mut chunk.jobs);
 
         if counts.spooled == 0
             && let Some(AcceptedJob::Spooled(first)) = answers.first()

@@ -3,10 +3,11 @@
 use std::str::FromStr;
 
 use clap::Args;
+use hourhand_admin::operate::aliases::stored_name_of_flag;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::search::{JobSearchFilter, WAITING_STATES};
 use hourhand_core::names::Name;
-use hourhand_store::{CountJobs, JobListQuery};
+use hourhand_store::{JobListQuery, Store};
 
 use crate::input::args::{parse_filter, parse_meta, parse_since};
 
@@ -74,11 +75,11 @@ impl JobFilterArgs {
     }
 
     /// The conditions that the store applies.
-    pub(super) async fn query(&self, store: &dyn CountJobs) -> Result<JobListQuery, ActionError> {
+    pub(super) async fn query(&self, store: &dyn Store) -> Result<JobListQuery, ActionError> {
         let since = parse_since(self.since.as_deref())?;
         let query = JobListQuery {
-            queue: self.queue.clone(),
-            kind: self.kind.clone(),
+            queue: stored_name_of_flag(store, self.queue.as_ref(), None).await?,
+            kind: stored_name_of_flag(store, self.kind.as_ref(), None).await?,
             error: self.error.clone(),
             since_ms: since.resolve_ms(store).await?,
             ..JobListQuery::default()

@@ -10,10 +10,10 @@ use hourhand_admin::operate::find::find_job;
 use hourhand_admin::operate::follow::reread_job;
 use hourhand_admin::operate::steps::read_steps;
 use hourhand_core::job::JobView;
-use hourhand_core::names::{JobId, Name};
 use hourhand_store::{AttemptLog, JobRef, Store, StoreError};
 use hourhand_util::terminal::escaped;
 
+use super::SingleJobArgs;
 use crate::context::CommandContext;
 use crate::jobs::listing;
 use crate::jobs::outage::StoreOutageTracker;
@@ -27,12 +27,12 @@ const ANCHOR_BYTES: usize = 256;
 /// Prints the logs of a job. With `follow`, goes on until the job has finished.
 pub(super) async fn run(
     context: &mut CommandContext,
-    queue: Option<&Name>,
-    id: &JobId,
+    job: &SingleJobArgs,
     follow: bool,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
-    let view = find_job(&*store, queue, id).await?;
+    let SingleJobArgs { id, queue } = &job.resolve(&*store).await?;
+    let view = find_job(&*store, queue.as_ref(), id).await?;
     let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: id.clone(),

@@ -93,7 +93,8 @@ pub(super) async fn run(
     args: &JobReplayArgs,
 ) -> Result<ExitCode, ActionError> {
     let store = context.open_store()?;
-    let view = find_job(&*store, args.job.queue.as_ref(), &args.job.id).await?;
+    let job = args.job.resolve(&*store).await?;
+    let view = find_job(&*store, job.queue.as_ref(), &job.id).await?;
     let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: args.job.id.clone(),

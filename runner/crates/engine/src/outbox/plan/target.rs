@@ -58,14 +58,14 @@ impl<'a> OutboxTargetJobFinder<'a> {
         request: &ParsedOutboxRow,
         target: &CancelOrRescheduleTarget,
     ) -> OutboxTargetLookupResult {
-        let is_match = |view: &&JobView| matches_target(target, &view.job.kind, &view.job.queue);
+        let is_match = |view: &&JobView| target.matches(&view.job.kind, &view.job.queue);
         let (listed, unlisted): (Vec<_>, Vec<_>) = self
             .holders
             .iter()
             .filter(is_match)
             .partition(|view| check_job_listed(self.outbox_settings, view).is_ok());
         let mut new_jobs = self.new_jobs.clone();
-        new_jobs.retain(|job| matches_target(target, &job.kind, &job.queue));
+        new_jobs.retain(|job| target.matches(&job.kind, &job.queue));
 
         let changeable = listed
             .iter()
@@ -130,7 +130,7 @@ pub(in crate::outbox) fn can_change(
     view: &JobView,
     outbox_settings: &OutboxSettings,
 ) -> bool {
-    matches_target(target, &view.job.kind, &view.job.queue)
+    target.matches(&view.job.kind, &view.job.queue)
         && check_job_listed(outbox_settings, view).is_ok()
         && !view.state.is_finished()
         && !overrides_change(view, request)
@@ -145,14 +145,9 @@ pub(super) fn has_later_cancel(
     let mut later_rows = rows.iter().filter(|later| later.row.seq > request.row.seq);
 
     later_rows.any(|later| match &later.action {
-        RequestedOutboxAction::Cancel(target) => matches_target(target, &job.kind, &job.queue),
+        RequestedOutboxAction::Cancel(target) => target.matches(&job.kind, &job.queue),
         _ => false,
     })
-}
-
-fn matches_target(target: &CancelOrRescheduleTarget, kind: &Name, queue: &Name) -> bool {
-    target.kind.as_ref().is_none_or(|wanted| wanted == kind)
-        && target.queue.as_ref().is_none_or(|wanted| wanted == queue)
 }
 
 fn check_job_listed(outbox_settings: &OutboxSettings, view: &JobView) -> Result<(), String> {

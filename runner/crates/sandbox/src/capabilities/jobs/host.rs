@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock;
 use hourhand_core::effects::{
     CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT,
@@ -54,8 +55,13 @@ pub(crate) fn link(linkers: &mut HostLinkers) -> wasmtime::Result<()> {
 
 pub(crate) async fn enqueue(
     guest: &mut GuestInstanceData,
-    (job,): (jobs::NewJob,),
+    (mut job,): (jobs::NewJob,),
 ) -> wasmtime::Result<Result<String, Refusal>> {
+    // First, because a job is recognized as the handler's own by its stored queue.
+    if let Some(children) = &guest.capabilities.jobs {
+        children.use_stored_names(&mut job);
+    }
+
     let answer = match steps::admit_enqueue(guest, &job)? {
         Some(refusal) => Err(refusal),
         None => buffer_job(guest, job),
@@ -145,6 +151,7 @@ pub(crate) struct ChildJobBuffer {
     other_bytes: usize,
     id_prefix: Option<String>,
     parent: ParentJob,
+    aliases: KindAliases,
 }
 
 /// What the enqueued jobs inherit.
@@ -187,7 +194,28 @@ impl ChildJobBuffer {
             other_bytes: 0,
             id_prefix: None,
             parent,
+            aliases: job.aliases.clone(),
         }
+    }
+
+    /// Gives a job of a renamed kind its alias. Invalid names stay, for [`add`](Self::add) to refuse.
+    fn use_stored_names(&self, job: &mut jobs::NewJob) {
+        if self.aliases.is_empty() {
+            return;
+        }
+
+        let queue = job.queue.as_ref().unwrap_or(&job.kind);
+        if let (Ok(mut kind), Ok(mut queue)) = (Name::new(&job.kind), Name::new(queue)) {
+            self.aliases.apply(&mut kind, &mut queue);
+            job.kind = kind.to_string();
+            job.queue = Some(queue.to_string());
+        }
+    }
+
+    /// Whether the grant has any name of this stored kind.
+    fn is_granted(&self, kind: &Name, grant: &EnqueueGrant) -> bool {
+        let mut new_names = self.aliases.new_names(kind.as_str());
+        grant.allows(kind.as_str()) || new_names.any(|name| grant.allows(name.as_str()))
     }
 
     /// Adds a job and returns its id. `manifest` is the name of the file with the grant.
@@ -198,7 +226,7 @@ impl ChildJobBuffer {
         manifest: &str,
     ) -> Result<String, Refusal> {
         let kind = Name::new(&job.kind).map_err(invalid_name)?;
-        if !grant.allows(kind.as_str()) {
+        if !self.is_granted(&kind, grant) {
             return Err(kind_denial(&kind, Some(grant), manifest));
         }
 

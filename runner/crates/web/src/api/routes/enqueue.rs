@@ -6,7 +6,7 @@ use hourhand_admin::operate::enqueue::{
 };
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::follow::{JobPoller, make_awaited};
-use hourhand_client::AcceptedJob;
+use hourhand_client::{ANSWER_WITHIN, AcceptedJob};
 use hourhand_core::clock::{self, Monotonic};
 use hourhand_core::job::{AGE_MS_MAX, NewJob};
 use hourhand_input::fields::syntax_hint;
@@ -136,7 +136,7 @@ pub(crate) async fn id_taken_error(
     id_conflict_error(store, job, answer).await
 }
 
-/// Enqueues the jobs as the caller's. Returns them as they were sent to the store, and an answer
+/// Enqueues the jobs as the caller's. Returns them as the store has or will get them, and an answer
 /// for each.
 pub(crate) async fn enqueue_as_caller(
     api: &ApiState,
@@ -160,7 +160,7 @@ pub(crate) async fn enqueue_as_caller(
         {
             job.traceparent = Some(trace.to_string());
         }
-        caller.check_bounds(&job.queue, &job.kind)?;
+        check_bounds(api, caller, job).await?;
         if let Some(scope) = &scope {
             scope.add_to(job).map_err(ApiError::bad_request)?;
         }
@@ -184,12 +184,29 @@ pub(crate) async fn enqueue_as_caller(
         (Err(error), _) => return Err(explain_error_for_jobs(error, "the jobs", &jobs).into()),
     };
 
+    backend.client.use_stored_names(&mut jobs);
+
     if let Some(idempotent) = idempotent {
         idempotent
             .confirm(&api.idempotency_keys, &*backend.store, &jobs, &mut answers)
             .await?;
     }
     Ok((jobs, answers))
+}
+
+/// Checks that the caller may enqueue a job. A token that is bound to the alias of a renamed kind may use its new name.
+async fn check_bounds(api: &ApiState, caller: &ApiCaller, job: &NewJob) -> Result<(), ApiError> {
+    if caller.check_bounds(&job.queue, &job.kind).is_ok() {
+        return Ok(());
+    }
+
+    // While the store is unavailable, the last known aliases decide, so that the job can go to the spool.
+    let client = &api.store()?.client;
+    _ = tokio::time::timeout(ANSWER_WITHIN, client.aliases()).await;
+
+    let mut stored = job.clone();
+    client.use_stored_names(std::slice::from_mut(&mut stored));
+    caller.check_bounds(&stored.queue, &stored.kind)
 }
 
 fn parse_age_ms(headers: &HeaderMap) -> Result<u64, ApiError> {

@@ -76,12 +76,13 @@ pub(crate) async fn add(call: AuthorizedApiRequest) -> Result<BufferedHttpRespon
         schedule_out::parse_schedule_request(&call.body).map_err(ApiError::bad_request)?;
     let payload = input.parts.entry("payload").or_default();
     let payload_warning = unquote_unchanged_payload(&call, &name, payload).await?;
-    let schedule = input
+    let mut schedule = input
         .parse(&name)
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
 
     let caller = call.caller()?;
     let backend = call.store()?;
+    schedule.use_stored_names(&backend.client.aliases().await?);
     let schedule = scope_to_caller(caller, schedule)?;
     let guard = |existing: &ScheduleRecord| {
         bounds_guard(caller, &name)(existing).map_err(|_| name_taken_error(&name))

@@ -134,6 +134,9 @@ async fn preview_or_add(request: &DashboardRequest) -> Result<BufferedHttpRespon
     let fingerprint = schedule_fingerprint(&name, &schedule);
     let is_add = request.field("action") == Some("add");
     if is_add && request.has_fingerprint(&fingerprint) {
+        let aliases = backend.client.aliases().await?;
+        let mut schedule = schedule;
+        schedule.use_stored_names(&aliases);
         add_without_replacing(request, &*backend.store, &name, &schedule).await?;
         return Ok(redirect_to(&link("/schedule", &[("name", name.as_str())])));
     }
