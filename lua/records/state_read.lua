@@ -1,10 +1,10 @@
 #!lua flags=no-writes,allow-oom
 -- state_read: some entries of a bucket at one moment, and its size.
 --
--- KEYS  the globals, then the bucket's entries
+-- KEYS  the sizes of all buckets, and the bucket's entries. A user who may only enqueue has no access to some other globals
 -- ARGV  the bucket, then keys
 -- Returns { entries, bytes, then for each key: its `version value`, or nothing }
---- @include globals
+local KEY = { holdings = KEYS[1] }
 --- @include clock
 --- @include state
 
@@ -14,7 +14,7 @@ for i = 2, #ARGV do
 end
 local entries, bytes = holding_read(ARGV[1])
 local reply = { digits(entries), digits(bytes) }
-for i, text in ipairs(hmget(KEYS[GLOBALS + 1], keys)) do
+for i, text in ipairs(hmget(KEYS[2], keys)) do
   reply[i + 2] = text or ''
 end
 return reply

@@ -271,6 +271,8 @@ async fn a_user_without_permission_for_gates_enqueues() {
         .query(&mut server.client())
         .expect("a user");
     let store = connect(&format!("redis://enqueuer:pw@127.0.0.1:{}", server.port()));
+    let aliases = hourhand_store::records::aliases::read(&store).await;
+    assert!(aliases.expect("each client reads them").is_empty());
     for _ in 0..3 {
         store.enqueue(&[job("a")]).await.expect("enqueued");
     }

@@ -75,9 +75,13 @@ impl HandlerStateStore for RedisStore {
         let mut args = vec![bucket.as_str()];
         args.extend(keys.iter().map(String::as_str));
         let script = &self.scripts.state_read;
+        let script_keys = [
+            self.keys.global("holdings").to_owned(),
+            self.keys.state(bucket),
+        ];
         let reply = self
             .connection
-            .run_script(script, &self.bucket_keys(bucket), &args, ResendPolicy::Once)
+            .run_script(script, &script_keys, &args, ResendPolicy::Once)
             .await?;
 
         let mut items = ArrayReplyReader::new(reply)?;

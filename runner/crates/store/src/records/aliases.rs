@@ -37,7 +37,7 @@ impl KindAliasCache {
     /// The aliases, as they were a second ago at most.
     ///
     /// # Errors
-    /// When the store is unavailable.
+    /// When the store fails.
     pub async fn get(&self, store: &dyn HandlerStateStore) -> Result<KindAliases, StoreError> {
         if let Some((aliases, read_at)) = &*self.0.lock()
             && read_at.elapsed() < CACHE_AGE_MAX
@@ -46,12 +46,7 @@ impl KindAliasCache {
         }
 
         let read_at = monotonic();
-        let aliases = match read(store).await {
-            Ok(aliases) => aliases,
-            Err(error) if error.is_passing() => return Err(error),
-            // A Redis user who may only enqueue must still be able to.
-            Err(_) => self.last_read(),
-        };
+        let aliases = read(store).await?;
         *self.0.lock() = Some((aliases.clone(), read_at));
         Ok(aliases)
     }
