@@ -123,7 +123,9 @@ export function declare(kind, settings) {
   if (settings.tz !== undefined && settings.cron === undefined) {
     problems.push("tz is the time zone of cron, which is not set");
   }
-  if (settings.alias === kind) problems.push("alias is the old name of a renamed kind, so it must differ from the kind");
+  if (settings.alias === kind) {
+    problems.push("alias is the old name of a renamed kind, so it must differ from the kind");
+  }
   if (settings.steps && settings.state) problems.push("a handler with steps has no state: call a child job that has");
   if (problems.length > 0) throw new TypeError(`invalid settings of the handler ${kind}:\n- ${problems.join("\n- ")}`);
   return declaration;

@@ -12,6 +12,7 @@ use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::{SqliteFile, StoreKind, on_both_stores};
 use hourhand_harness::waiting::eventually;
+use hourhand_test_guests as guests;
 
 on_both_stores! {
     ids_events_keys_and_limits_hold_across_both_names
@@ -106,6 +107,13 @@ fn ids_events_keys_and_limits_hold_across_both_names(on: StoreKind) {
     let bound = api.with_token(&here, "shop", &rights);
     let repeat = bound.post("/v1/jobs", r#"{"kind": "send_mail", "id": "by-http"}"#);
     assert_eq!(repeat.json()["result"], "kept", "{}", repeat.text);
+    let unreadable = api.with_token(&here, "new", &words("--role enqueue --kinds send_mail"));
+    assert_eq!(
+        unreadable
+            .post("/v1/jobs", r#"{"kind": "send_mail"}"#)
+            .status,
+        403
+    );
     let cancel = bound.post("/v1/jobs/by-http/cancel?queue=send_mail", "");
     assert_eq!(cancel.status, 200, "{}", cancel.text);
     assert_eq!(api.get("/v1/queues/send_mail").json()["queue"], "mail");
@@ -178,42 +186,68 @@ fn outbox_rows_and_spooled_jobs_reach_the_jobs_of_both_names() {
 }
 
 #[test]
-fn the_alias_of_a_webhook_outlasts_a_rollback_and_ends_with_a_handler_of_the_new_name() {
+fn an_alias_ends_when_the_last_runner_drops_it() {
     let file = SqliteFile::new();
-    let here = Hourhand::patient(&file.url(), &[]);
+    let [here, other] = &[(); 2].map(|()| Hourhand::patient(&file.url(), &[]));
     let server = MockHttpServer::start(|_| MockReply::status(200));
-    let key = here.dir.path().join("key");
-    fs::write(&key, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").unwrap();
-    here.settings(&format!("secrets.key.file = {key:?}"));
-    let install_webhook = |head: &str| {
-        let url = server.url("/");
-        let manifest =
-            format!("{head}\n[webhook]\nurl = '{url}'\nsecret = 'key'\nrequire_outcome = false\n");
-        here.install_backdated("app.toml", manifest);
-    };
-    let stored_kind = || here.json(&words("enqueue app.new --wait"))["kind"].clone();
+    let install_webhook = |place: &Hourhand, alias: &str| {
+        let key = place.dir.path().join("key");
+        fs::write(&key, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").unwrap();
+        place.settings(&format!("secrets.key.file = {key:?}"));
 
-    install_webhook("kinds = ['app.*']\nalias = { 'app.new' = 'app.old' }");
+        let webhook = format!(
+            "url = '{}'\nsecret = 'key'\nrequire_outcome = false",
+            server.url("/")
+        );
+        let manifest = format!("kinds = ['app.*']\nalias = {{ {alias} }}\n[webhook]\n{webhook}\n");
+        place.install_backdated("app.toml", manifest);
+    };
+    let stored_kind = |kind| here.json(&["enqueue", kind, "--wait"])["kind"].clone();
+
+    install_webhook(here, "'app.new' = 'app.old'");
     let _runner = here.runner(&[]);
-    wait_for_alias(&here, "app.new");
-    assert_eq!(stored_kind(), "app.old");
+    wait_for_alias(here, "app.new");
+    assert_eq!(stored_kind("app.new"), "app.old");
     let job: Value = serde_json::from_slice(&server.requests()[0].body).unwrap();
     assert_eq!(job["kind"], "app.old");
 
-    // The second alias shows when the runner has updated the record.
-    install_webhook("kinds = ['app.*']\nalias = { 'app.b' = 'app.a' }");
-    wait_for_alias(&here, "app.b");
-    assert_eq!(stored_kind(), "app.old");
+    // This runner's own alias shows when it has updated the record.
+    install_webhook(other, "'app.b' = 'app.a'");
+    let _other_runner = other.runner(&[]);
+    wait_for_alias(here, "app.b");
+    assert_eq!(stored_kind("app.new"), "app.old");
+
+    install_webhook(here, "'app.b' = 'app.a'");
+    eventually("the alias ends", || {
+        (stored_kind("app.new") == "app.new").then_some(())
+    });
+}
+
+#[test]
+fn an_alias_outlasts_a_second_rename_and_a_rollback() {
+    let file = SqliteFile::new();
+    let here = Hourhand::patient(&file.url(), &[]);
+    let module = |handler: &str| guests::echo().handlers(handler).build();
+    let stored_kind = |kind| here.json(&["enqueue", kind, "--wait"])["kind"].clone();
+
+    here.install_backdated("b.wasm", module(r#"{"kind": "second", "alias": "first"}"#));
+    let runner = here.runner(&[]);
+    wait_for_alias(&here, "second");
+
+    // Both modules have the alias for a while, and the new one serves it.
+    here.install_backdated("a.wasm", module(r#"{"kind": "third", "alias": "first"}"#));
+    wait_for_alias(&here, "third");
+    assert_eq!(stored_kind("second"), "first");
+
+    fs::remove_file(here.handlers().join("b.wasm")).unwrap();
+    here.install_backdated("a.wasm", module(r#"{"kind": "first"}"#));
+    runner.logs("another version serves");
     here.install_backdated(
         "schedules.toml",
-        "[nightly]\ncron = '@daily'\nkind = 'app.new'",
+        "[nightly]\ncron = '@daily'\nkind = 'third'",
     );
-    here.counts("app.old", "the schedule's job", |counts| {
+    here.counts("first", "the schedule's job", |counts| {
         counts["scheduled"] != 0
     });
-
-    install_webhook("kinds = ['app.*', 'app.new']");
-    eventually("the alias ends", || {
-        (stored_kind() == "app.new").then_some(())
-    });
+    assert_eq!([stored_kind("second"), stored_kind("third")], ["first"; 2]);
 }

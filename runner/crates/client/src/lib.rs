@@ -173,7 +173,13 @@ impl Client {
         self.store.aliases().await
     }
 
-    /// Gives jobs the kinds and queues under which they are stored, by the aliases that the last call has used.
+    /// The aliases that the last call has used.
+    #[doc(hidden)]
+    pub fn last_aliases(&self) -> KindAliases {
+        self.store.last_aliases()
+    }
+
+    /// Gives jobs that have just been enqueued the kinds and queues under which the store has them.
     #[doc(hidden)]
     pub fn use_stored_names(&self, jobs: &mut [NewJob]) {
         let aliases = self.store.last_aliases();

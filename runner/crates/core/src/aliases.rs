@@ -65,6 +65,9 @@ impl KindAliases {
 
 impl From<BTreeMap<Name, Name>> for KindAliases {
     fn from(aliases: BTreeMap<Name, Name>) -> Self {
+        if aliases.is_empty() {
+            return Self::default();
+        }
         Self(aliases.into_iter().collect())
     }
 }
@@ -75,9 +78,14 @@ impl From<KindAliases> for BTreeMap<Name, Name> {
     }
 }
 
-impl FromIterator<(Name, Name)> for KindAliases {
-    fn from_iter<T: IntoIterator<Item = (Name, Name)>>(pairs: T) -> Self {
-        BTreeMap::from_iter(pairs).into()
+/// Of several aliases for one kind, the last one applies.
+impl<'a> FromIterator<(&'a Name, &'a Name)> for KindAliases {
+    fn from_iter<T: IntoIterator<Item = (&'a Name, &'a Name)>>(pairs: T) -> Self {
+        let mut aliases = BTreeMap::new();
+        for (kind, alias) in pairs {
+            aliases.insert(kind.clone(), alias.clone());
+        }
+        aliases.into()
     }
 }
 
@@ -91,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_renamed_kind_keeps_its_default_queue_and_other_queues_stay() {
-        let aliases = KindAliases::from_iter([(name("new"), name("old"))]);
+        let aliases = KindAliases::from_iter([(&name("new"), &name("old"))]);
 
         for (given, stored) in [
             (("new", "new"), ("old", "old")),

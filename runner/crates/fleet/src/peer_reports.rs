@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::names::Name;
 use hourhand_store::{ReportsBySession, SessionId, SessionSnapshot};
 use serde::Deserialize;
@@ -21,6 +22,7 @@ pub struct PeerReport {
     pub outboxes: BTreeMap<Name, OutboxTableHealthReport>,
     pub holds: BTreeMap<Name, ClaimPauseForOutboxLag>,
     pub retention: ReportedRetention,
+    pub aliases: KindAliases,
 }
 
 pub type PeerReports = BTreeMap<SessionId, PeerReport>;

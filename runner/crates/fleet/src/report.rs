@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::names::Name;
 use hourhand_handlers::ModuleOnCanaryTrial;
 use hourhand_handlers::canary::CanaryVersions;
@@ -82,6 +83,9 @@ pub struct RunnerReport {
     /// The kinds that have steps in its stable versions or candidates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Name>,
+    /// The aliases that its handlers declare.
+    #[serde(default, skip_serializing_if = "KindAliases::is_empty")]
+    pub aliases: KindAliases,
 }
 
 /// What keeps a runner with free slots from starting due jobs.

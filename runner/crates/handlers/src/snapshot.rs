@@ -387,17 +387,34 @@ impl HandlersSnapshot {
     /// The aliases that its handlers declare. A module can't redirect the jobs of a kind that another module serves.
     pub(crate) fn declared_aliases(&self) -> KindAliases {
         let mut aliases = BTreeMap::new();
-        for (stored_kind, handler) in self.handlers_and_candidates() {
-            for kind in handler.grants.aliases.new_names(stored_kind.as_str()) {
+        for (_, handler) in self.handlers_and_candidates() {
+            for (kind, alias) in handler.grants.aliases.iter() {
                 if self
                     .handler(kind)
-                    .is_none_or(|other| other.name == handler.name)
+                    .is_none_or(|serving| serving.name == handler.name)
                 {
-                    aliases.insert(kind.clone(), stored_kind.clone());
+                    aliases.insert(kind.clone(), alias.clone());
                 }
             }
         }
         aliases.into()
+    }
+
+    /// Whether these handlers end an alias that an earlier version has declared, because they serve the new name by itself.
+    ///
+    /// A pattern doesn't take that name from a handler of the old one. So an alias outlasts the rollback of a module, and
+    /// applications that already use the new name keep working.
+    pub fn ends_alias(&self, kind: &Name, alias: &Name) -> bool {
+        let has_own_handler = |name| {
+            self.handler(name)
+                .is_some_and(|handler| handler.kind == *name)
+        };
+        let has_only_pattern =
+            |name| !has_own_handler(name) && self.handler_by_pattern(name).is_some();
+
+        let is_declared = self.aliases.alias_of(kind).is_some();
+        !is_declared
+            && (has_own_handler(kind) || (has_only_pattern(kind) && has_only_pattern(alias)))
     }
 
     /// Whether a release serves the kind.

@@ -1,12 +1,12 @@
 //! What this runner serves: the kinds that have a handler, less those that its settings leave out.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use hourhand_config::RunnerSettings;
 use hourhand_core::aliases::KindAliases;
 use hourhand_core::names::Name;
-use hourhand_handlers::{Handler, HandlerRegistry};
+use hourhand_handlers::{Handler, HandlerRegistry, HandlersSnapshot};
 use hourhand_sql::DatabaseRegistry;
 use hourhand_store::Lane;
 use parking_lot::Mutex;
@@ -98,31 +98,22 @@ impl ServedHandlers {
     }
 
     /// The recorded aliases, with the changes that this runner's handlers make.
-    ///
-    /// An alias ends only when a handler serves the new name by itself, and not through a pattern. So it outlasts a
-    /// rollback, and applications that already use the new name keep working.
     pub(crate) fn updated_aliases(&self, recorded: &KindAliases) -> KindAliases {
         let snapshot = self.registry.snapshot();
-        if recorded.is_empty() && snapshot.aliases.is_empty() {
-            return KindAliases::default();
-        }
+        let kept = recorded
+            .iter()
+            .filter(|(kind, alias)| !(snapshot.ends_alias(kind, alias) && self.allows_kind(kind)));
 
-        let mut aliases = BTreeMap::from(recorded.clone());
-        aliases.retain(|kind, _| {
-            let has_own_handler = snapshot
-                .handler(kind)
-                .is_some_and(|handler| handler.kind == *kind);
-            let is_renamed = snapshot.aliases.alias_of(kind).is_some();
-            is_renamed || !has_own_handler || !self.allows_kind(kind)
-        });
+        kept.chain(self.own_aliases(&snapshot)).collect()
+    }
 
-        for (kind, alias) in snapshot.aliases.iter() {
-            // Otherwise a handler could redirect a kind that this runner must leave to others.
-            if self.allows_kind(kind) && self.allows_kind(alias) {
-                aliases.insert(kind.clone(), alias.clone());
-            }
-        }
-        aliases.into()
+    /// The aliases that this runner declares. Its handlers can't redirect a kind that it must leave to others.
+    pub(crate) fn own_aliases<'a>(
+        &self,
+        snapshot: &'a HandlersSnapshot,
+    ) -> impl Iterator<Item = (&'a Name, &'a Name)> {
+        let all = snapshot.aliases.iter();
+        all.filter(|(kind, alias)| self.allows_kind(kind) && self.allows_kind(alias))
     }
 
     /// The reserve that the served kinds need on a runner with this many slots.

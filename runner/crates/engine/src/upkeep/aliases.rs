@@ -1,12 +1,15 @@
-//! Records the aliases of this runner's handlers in the store, and reads those of other runners.
+//! Keeps the store's record of aliases up to date.
+//!
+//! The record has every alias that a runner declares, so runners agree on it during a rolling deploy. It also keeps each
+//! earlier alias, until a runner's handlers [end](hourhand_handlers::HandlersSnapshot::ends_alias) it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hourhand_core::aliases::KindAliases;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_fleet::peer_reports::PeerReports;
-use hourhand_handlers::HandlersSnapshot;
 use hourhand_store::records::aliases;
 use hourhand_store::{HandlerStateStore, HeartbeatReply, StoreError};
 use parking_lot::Mutex;
@@ -15,32 +18,52 @@ use crate::liveness::heartbeat_listener::HeartbeatListener;
 use crate::liveness::store_handle::StoreHandle;
 use crate::shared::served::ServedHandlers;
 
-/// How often the record is compared while the handlers don't change. That repairs a write that another runner has overwritten.
-const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the record is read while nothing changes. That repairs a write that another runner has overwritten.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct AliasRecorder {
     served: Arc<ServedHandlers>,
-    /// The generation of the handlers at the last comparison, and its time.
-    last_comparison: Mutex<Option<(u64, Monotonic)>>,
+    last_update: Mutex<Option<(AliasSources, Monotonic)>>,
+}
+
+/// What the record depends on.
+#[derive(PartialEq)]
+struct AliasSources {
+    /// That of this runner's handlers.
+    generation: u64,
+    /// The aliases in the reports of all runners.
+    declared: KindAliases,
 }
 
 impl AliasRecorder {
     pub(crate) fn new(served: Arc<ServedHandlers>) -> Self {
         Self {
             served,
-            last_comparison: Mutex::default(),
+            last_update: Mutex::default(),
         }
     }
 
-    fn is_comparison_due(&self, snapshot: &HandlersSnapshot) -> bool {
-        self.last_comparison.lock().is_none_or(|(generation, at)| {
-            generation != snapshot.generation || at.elapsed() >= COMPARISON_INTERVAL
-        })
+    fn is_update_due(&self, sources: &AliasSources) -> bool {
+        match &*self.last_update.lock() {
+            Some((last, at)) => last != sources || at.elapsed() >= UPDATE_INTERVAL,
+            None => true,
+        }
     }
 
-    async fn update_record(&self, store: &dyn HandlerStateStore) -> Result<(), StoreError> {
+    async fn update_record(
+        &self,
+        store: &dyn HandlerStateStore,
+        declared: &KindAliases,
+    ) -> Result<(), StoreError> {
         let recorded = aliases::read(store).await?;
-        let updated = self.served.updated_aliases(&recorded);
+
+        // A module that is still loading may have an alias, or one of its kinds.
+        let kept = if self.served.registry.is_startup_complete() {
+            self.served.updated_aliases(&recorded)
+        } else {
+            recorded.clone()
+        };
+        let updated: KindAliases = kept.iter().chain(declared.iter()).collect();
         *self.served.recorded_aliases.lock() = updated.clone();
 
         if updated != recorded {
@@ -56,15 +79,24 @@ impl HeartbeatListener for AliasRecorder {
         &self,
         store_handle: &StoreHandle,
         _reply: &HeartbeatReply,
-        _peers: &PeerReports,
+        peers: &PeerReports,
     ) {
-        let snapshot = self.served.registry.snapshot();
-        if !self.is_comparison_due(&snapshot) {
+        let sources = AliasSources {
+            generation: self.served.registry.snapshot().generation,
+            declared: peers
+                .values()
+                .flat_map(|report| report.aliases.iter())
+                .collect(),
+        };
+        if !self.is_update_due(&sources) {
             return;
         }
 
-        match self.update_record(&*store_handle.store).await {
-            Ok(()) => *self.last_comparison.lock() = Some((snapshot.generation, monotonic())),
+        match self
+            .update_record(&*store_handle.store, &sources.declared)
+            .await
+        {
+            Ok(()) => *self.last_update.lock() = Some((sources, monotonic())),
             // The next heartbeat tries again, and reports a store that is unavailable or full.
             Err(error) => tracing::debug!(%error, "cannot update the aliases of kinds"),
         }

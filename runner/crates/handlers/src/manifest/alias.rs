@@ -72,8 +72,7 @@ pub(super) fn of_kinds(
         let served = declared
             .iter()
             .filter(|handler| kinds.iter().any(|kind| handler.has_name(kind)));
-        let renamed =
-            served.filter_map(|handler| Some((handler.kind.clone(), handler.alias.clone()?)));
+        let renamed = served.filter_map(|handler| Some((&handler.kind, handler.alias.as_ref()?)));
         return Ok(renamed.collect());
     };
     let error = |message: String| Err(ValidationErrors::one(format!("{location}: {message}")));
@@ -93,7 +92,7 @@ pub(super) fn of_kinds(
                     "expected the kind's old name, got its present one, {alias}: rename the handler's files, or set kinds"
                 )),
                 [kind] if !patterns::is_pattern(kind) => {
-                    Ok(KindAliases::from_iter([(kind.clone(), alias.clone())]))
+                    Ok(KindAliases::from_iter([(kind, alias)]))
                 }
                 _ => error(format!(
                     "the handler has several kinds: name the renamed one, as in {TABLE_FORM}"

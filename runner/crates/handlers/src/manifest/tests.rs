@@ -357,7 +357,7 @@ fn each_mistake_names_file_line_key_and_what_is_allowed() {
     for (text, expected) in [
         (
             "timeot = '3s'",
-            "m.toml:1: timeot: unknown key: expected one of allow, canary, concurrency, fleet, kinds",
+            "m.toml:1: timeot: unknown key: expected one of alias, allow, canary, concurrency, fleet, kinds",
         ),
         (
             "\n\ntimeout = 3",

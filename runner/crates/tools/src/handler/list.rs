@@ -102,6 +102,11 @@ fn handlers_table(snapshot: &HandlersSnapshot, origin_label: &str) -> TextTable 
 
     for handler in &snapshot.files {
         let steps = if handler.has_steps { ", steps" } else { "" };
+        let mut aliases = handler.grants.aliases.iter();
+        let renamed = match aliases.find(|(kind, _)| kind.as_str() == handler.kind) {
+            Some((_, alias)) => format!(", stored as {alias}"),
+            None => String::new(),
+        };
         let file_name = handler.file.file_name().unwrap_or_default().display();
         let file = match handler.source {
             Some(ServingVersionSource::Promoted) => format!("promoted over {file_name}"),
@@ -122,7 +127,7 @@ fn handlers_table(snapshot: &HandlersSnapshot, origin_label: &str) -> TextTable 
 
         table.add_row([
             handler.kind.clone(),
-            format!("{}{steps}", handler.status),
+            format!("{}{steps}{renamed}", handler.status),
             file,
             sha256.chars().take(SHORT_HASH_DIGITS).collect(),
             format!("{} ms", handler.limits.timeout_ms),

@@ -201,6 +201,7 @@ impl ServedHandlers {
             .filter(|(kind, handler)| handler.has_steps && self.allows_kind(kind))
             .map(|(kind, _)| kind.clone());
         report.steps = kinds_with_steps.collect();
+        report.aliases = self.own_aliases(snapshot).collect();
 
         report.without_receipts = report.versions.keys().cloned().collect();
         for (kind, handler) in snapshot.handlers_and_candidates() {

@@ -152,6 +152,7 @@ pub(crate) async fn enqueue_as_caller(
         .and_then(|value| TraceContext::parse(value.to_str().ok()?));
 
     let age_ms = parse_age_ms(headers)?;
+    check_bounds(api, caller, &jobs).await?;
 
     for job in &mut jobs {
         job.age_ms = age_ms;
@@ -160,7 +161,6 @@ pub(crate) async fn enqueue_as_caller(
         {
             job.traceparent = Some(trace.to_string());
         }
-        check_bounds(api, caller, job).await?;
         if let Some(scope) = &scope {
             scope.add_to(job).map_err(ApiError::bad_request)?;
         }
@@ -194,19 +194,24 @@ pub(crate) async fn enqueue_as_caller(
     Ok((jobs, answers))
 }
 
-/// Checks that the caller may enqueue a job. A token that is bound to the alias of a renamed kind may use its new name.
-async fn check_bounds(api: &ApiState, caller: &ApiCaller, job: &NewJob) -> Result<(), ApiError> {
-    if caller.check_bounds(&job.queue, &job.kind).is_ok() {
+/// Checks that the caller may enqueue these jobs. Its bounds apply to their stored names, as they do when it reads them.
+async fn check_bounds(api: &ApiState, caller: &ApiCaller, jobs: &[NewJob]) -> Result<(), ApiError> {
+    if caller.queues.is_none() && caller.kinds.is_none() {
         return Ok(());
     }
 
-    // While the store is unavailable, the last known aliases decide, so that the job can go to the spool.
+    // While the store is unavailable, the last known aliases decide, so that the jobs can go to the spool.
     let client = &api.store()?.client;
     _ = tokio::time::timeout(ANSWER_WITHIN, client.aliases()).await;
 
-    let mut stored = job.clone();
-    client.use_stored_names(std::slice::from_mut(&mut stored));
-    caller.check_bounds(&stored.queue, &stored.kind)
+    let aliases = client.last_aliases();
+    for job in jobs {
+        let mut kind = job.kind.clone();
+        let mut queue = job.queue.clone();
+        aliases.apply(&mut kind, &mut queue);
+        caller.check_bounds(&queue, &kind)?;
+    }
+    Ok(())
 }
 
 fn parse_age_ms(headers: &HeaderMap) -> Result<u64, ApiError> {
