@@ -196,7 +196,7 @@ pub(crate) async fn enqueue_as_caller(
 
 /// Checks that the caller may enqueue these jobs. Its bounds apply to their stored names, as they do when it reads them.
 async fn check_bounds(api: &ApiState, caller: &ApiCaller, jobs: &[NewJob]) -> Result<(), ApiError> {
-    if caller.queues.is_none() && caller.kinds.is_none() {
+    if !caller.is_bound() {
         return Ok(());
     }
 
