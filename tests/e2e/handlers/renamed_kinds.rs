@@ -190,7 +190,7 @@ fn an_alias_ends_when_the_last_runner_drops_it() {
     let file = SqliteFile::new();
     let [here, other] = &[(); 2].map(|()| Hourhand::patient(&file.url(), &[]));
     let server = MockHttpServer::start(|_| MockReply::status(200));
-    let install_webhook = |place: &Hourhand, alias: &str| {
+    let install_webhook = |place: &Hourhand, kinds: &str, alias: &str| {
         let key = place.dir.path().join("key");
         fs::write(&key, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").unwrap();
         place.settings(&format!("secrets.key.file = {key:?}"));
@@ -199,12 +199,12 @@ fn an_alias_ends_when_the_last_runner_drops_it() {
             "url = '{}'\nsecret = 'key'\nrequire_outcome = false",
             server.url("/")
         );
-        let manifest = format!("kinds = ['app.*']\nalias = {{ {alias} }}\n[webhook]\n{webhook}\n");
+        let manifest = format!("kinds = [{kinds}]\nalias = {{ {alias} }}\n[webhook]\n{webhook}\n");
         place.install_backdated("app.toml", manifest);
     };
     let stored_kind = |kind| here.json(&["enqueue", kind, "--wait"])["kind"].clone();
 
-    install_webhook(here, "'app.new' = 'app.old'");
+    install_webhook(here, "'app.*'", "'app.new' = 'app.old'");
     let _runner = here.runner(&[]);
     wait_for_alias(here, "app.new");
     assert_eq!(stored_kind("app.new"), "app.old");
@@ -212,12 +212,25 @@ fn an_alias_ends_when_the_last_runner_drops_it() {
     assert_eq!(job["kind"], "app.old");
 
     // This runner's own alias shows when it has updated the record.
-    install_webhook(other, "'app.b' = 'app.a'");
-    let _other_runner = other.runner(&[]);
+    install_webhook(other, "'app.*', 'app.new'", "'app.b' = 'app.a'");
+    other.install_backdated(
+        "schedules.toml",
+        "[nightly]\ncron = '@daily'\nkind = 'app.new'",
+    );
+    let mut other_runner = other.runner(&[]);
     wait_for_alias(here, "app.b");
     assert_eq!(stored_kind("app.new"), "app.old");
+    here.counts("app.old", "the schedule's job", |counts| {
+        counts["scheduled"] != 0
+    });
 
-    install_webhook(here, "'app.b' = 'app.a'");
+    // A pattern alone ends nothing.
+    other_runner.stop();
+    install_webhook(here, "'app.*'", "'app.d' = 'app.c'");
+    wait_for_alias(here, "app.d");
+    assert_eq!(stored_kind("app.new"), "app.old");
+
+    install_webhook(here, "'app.*', 'app.new'", "");
     eventually("the alias ends", || {
         (stored_kind("app.new") == "app.new").then_some(())
     });

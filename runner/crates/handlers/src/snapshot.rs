@@ -402,19 +402,13 @@ impl HandlersSnapshot {
 
     /// Whether these handlers end an alias that an earlier version has declared, because they serve the new name by itself.
     ///
-    /// A pattern doesn't take that name from a handler of the old one. So an alias outlasts the rollback of a module, and
+    /// A pattern doesn't count, because its runner may never have had the alias. So an alias outlasts a rollback, and
     /// applications that already use the new name keep working.
-    pub fn ends_alias(&self, kind: &Name, alias: &Name) -> bool {
-        let has_own_handler = |name| {
-            self.handler(name)
-                .is_some_and(|handler| handler.kind == *name)
-        };
-        let has_only_pattern =
-            |name| !has_own_handler(name) && self.handler_by_pattern(name).is_some();
-
-        let is_declared = self.aliases.alias_of(kind).is_some();
-        !is_declared
-            && (has_own_handler(kind) || (has_only_pattern(kind) && has_only_pattern(alias)))
+    pub fn ends_alias(&self, kind: &Name) -> bool {
+        let has_own_handler = self
+            .handler(kind)
+            .is_some_and(|handler| handler.kind == *kind);
+        has_own_handler && self.aliases.alias_of(kind).is_none()
     }
 
     /// Whether a release serves the kind.

@@ -59,6 +59,8 @@ pub(crate) struct DeclaredScheduleSyncer {
     /// When to compare the files with the store again.
     next_comparison: Option<Monotonic>,
     /// The schedules that the files declare. `None` for a schedule with an error, and for a kind whose module doesn't serve.
+    declared_entries: BTreeMap<Name, Option<ScheduleFromFile>>,
+    /// The same at the last comparison, with the aliases of renamed kinds.
     entries: BTreeMap<Name, Option<ScheduleFromFile>>,
     /// Files that have an error: their schedules stay as they are.
     unreadable: BTreeSet<String>,
@@ -127,6 +129,7 @@ impl DeclaredScheduleSyncer {
             files: BTreeSet::new(),
             is_loaded: false,
             next_comparison: None,
+            declared_entries: BTreeMap::new(),
             entries: BTreeMap::new(),
             unreadable: BTreeSet::new(),
             errors: BTreeMap::new(),
@@ -195,9 +198,9 @@ impl DeclaredScheduleSyncer {
             entries.insert(name.clone(), entry);
         }
 
-        if !self.is_loaded || entries != self.entries || unreadable != self.unreadable {
-            log_schedule_warnings(&entries, &self.entries);
-            self.entries = entries;
+        if !self.is_loaded || entries != self.declared_entries || unreadable != self.unreadable {
+            log_schedule_warnings(&entries, &self.declared_entries);
+            self.declared_entries = entries;
             self.unreadable = unreadable;
             self.is_loaded = true;
             self.warned.clear();
@@ -230,7 +233,8 @@ impl DeclaredScheduleSyncer {
             return Ok(());
         }
 
-        let aliases = self.served.updated_aliases(&aliases::read(store).await?);
+        let aliases = self.served.with_own_aliases(&aliases::read(store).await?);
+        self.entries.clone_from(&self.declared_entries);
         for entry in self.entries.values_mut().flatten() {
             entry.schedule.use_stored_names(&aliases);
         }

@@ -94,17 +94,13 @@ impl ServedHandlers {
 
     /// The aliases of all renamed kinds, by the last reading of their record.
     pub(crate) fn aliases(&self) -> KindAliases {
-        self.updated_aliases(&self.recorded_aliases.lock())
+        self.with_own_aliases(&self.recorded_aliases.lock())
     }
 
-    /// The recorded aliases, with the changes that this runner's handlers make.
-    pub(crate) fn updated_aliases(&self, recorded: &KindAliases) -> KindAliases {
+    /// The recorded aliases, and those that this runner is about to record.
+    pub(crate) fn with_own_aliases(&self, recorded: &KindAliases) -> KindAliases {
         let snapshot = self.registry.snapshot();
-        let kept = recorded
-            .iter()
-            .filter(|(kind, alias)| !(snapshot.ends_alias(kind, alias) && self.allows_kind(kind)));
-
-        kept.chain(self.own_aliases(&snapshot)).collect()
+        recorded.iter().chain(self.own_aliases(&snapshot)).collect()
     }
 
     /// The aliases that this runner declares. Its handlers can't redirect a kind that it must leave to others.

@@ -58,12 +58,14 @@ impl AliasRecorder {
         let recorded = aliases::read(store).await?;
 
         // A module that is still loading may have an alias, or one of its kinds.
-        let kept = if self.served.registry.is_startup_complete() {
-            self.served.updated_aliases(&recorded)
-        } else {
-            recorded.clone()
-        };
-        let updated: KindAliases = kept.iter().chain(declared.iter()).collect();
+        let is_loaded = self.served.registry.is_startup_complete();
+        let snapshot = self.served.registry.snapshot();
+        let has_ended =
+            |kind| is_loaded && snapshot.ends_alias(kind) && self.served.allows_kind(kind);
+
+        let kept = recorded.iter().filter(|(kind, _)| !has_ended(kind));
+        let own = self.served.own_aliases(&snapshot).filter(|_| is_loaded);
+        let updated: KindAliases = kept.chain(own).chain(declared.iter()).collect();
         *self.served.recorded_aliases.lock() = updated.clone();
 
         if updated != recorded {

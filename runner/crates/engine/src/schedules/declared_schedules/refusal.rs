@@ -20,8 +20,13 @@ impl DeclaredScheduleSyncer {
             });
             if !is_stored {
                 let error = format!("{}: {name}: {reason}", entry.file);
-                tracing::error!(schedule = %name, error, "a new schedule is refused, and doesn't fire");
-                self.errors.insert(name.to_string(), error);
+                if self
+                    .errors
+                    .insert(name.to_string(), error.clone())
+                    .is_none()
+                {
+                    tracing::error!(schedule = %name, error, "a new schedule is refused, and doesn't fire");
+                }
                 *declared = None;
             }
         }
