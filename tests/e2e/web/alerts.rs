@@ -393,7 +393,7 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
     here.job_in("hung", "running");
     let mut stores = [StoreKind::Redis, StoreKind::Sqlite].map(StoreKind::start_durable);
     let worlds = [&stores[0], &stores[1]].map(|store| Hourhand::patient(&store.url(), &[]));
-    let others = [&worlds[0], &worlds[1]].map(|here| runner_with_api(here, &[]));
+    let others = [&worlds[0], &worlds[1]].map(|here| runner_with_api(here, &SOON));
     let quiet_store = StoreKind::Sqlite.start();
     let quiet_here = Hourhand::patient(&quiet_store.url(), &[]);
     let (_quiet, quiet) = runner_with_api(&quiet_here, &[]);
@@ -433,6 +433,12 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
         &web,
         &json!({"key": "claims/a", "status": "resolved", "urgent": true, "state": firing["state"]}),
     );
+    for here in &worlds {
+        eventually("the outage is among the events", || {
+            let events = here.ok(&["events", "--only", "alert"]);
+            (events.find("starts no jobs")? < events.find("claims jobs again")?).then_some(())
+        });
+    }
     drop(others);
     // Their stores are looked at when they end.
     drop(worlds);

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::time::Duration;
 
+use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use hourhand_sandbox::sha256_of;
@@ -174,6 +175,17 @@ pub async fn record_or_warn(store: &dyn Store, event: FleetEventRecord) {
 pub async fn record(store: &dyn Store, event: FleetEventRecord) -> Result<(), StoreError> {
     let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
     record_at(store, event, now_ms).await
+}
+
+/// Like [`record`], for an event that happened at an earlier moment.
+pub async fn record_past(
+    store: &dyn Store,
+    event: FleetEventRecord,
+    at: Monotonic,
+) -> Result<(), StoreError> {
+    let now_ms = store.counts_of(QueueSelection::None).await?.now_ms;
+    let ago_ms = at.elapsed().as_millis() as u64;
+    record_at(store, event, now_ms.saturating_sub(ago_ms)).await
 }
 
 async fn record_at(

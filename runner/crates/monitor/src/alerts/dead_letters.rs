@@ -1,16 +1,23 @@
 //! New dead letters, summed up by kind.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::JobState;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::FailureReason;
+use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_store::{FindJobs, JobListQuery, NamespaceCounts, StoreError};
+use hourhand_util::phrases::human_duration;
+use hourhand_util::units::count_with_noun;
 
-/// A kind has at most one message in this time. Without new dead letters for so long, its alert is over.
-pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+use super::finding::{Absence, AlertCheck, Finding, Measure};
+use super::message::AlertMessage;
+use super::publisher::AlertPublisher;
+use super::rules::TEN_MINUTES;
+use super::tracker::AlertTracker;
+use crate::verdict::failures::dead_letters_problem;
+
 /// A dead letter is stored at most so long after its last attempt has ended, if the store works.
 const STORED_WITHIN_MS: u64 = 5_000;
 /// How many pages one poll reads at most. Each has up to 1,000 dead letters, or little more than
@@ -19,7 +26,7 @@ const PAGES_MAX: usize = 10;
 /// How many kinds get a message after one poll. The others get theirs after the next polls.
 const KINDS_MAX: usize = 10;
 
-pub(super) struct DeadLetterTracker {
+pub(super) struct DeadLetterCounter {
     /// Dead letters from before this time are not reported.
     began: Monotonic,
     /// All dead letters before this time of the store's clock are counted; `None` before the first poll.
@@ -30,6 +37,8 @@ pub(super) struct DeadLetterTracker {
     /// The id and end time of each dead letter in the last read, which the next read overlaps.
     already_read: HashSet<(JobId, u64)>,
     kinds: BTreeMap<Name, UnreportedDeadLetters>,
+    /// All that it has counted, reported or not.
+    total: u64,
 }
 
 /// The dead letters of a kind that were not reported yet.
@@ -38,24 +47,9 @@ struct UnreportedDeadLetters {
     reasons: HashMap<FailureReason, u64>,
     /// There were more than could be read.
     is_partial: bool,
-    /// When its next message may go out.
-    next_report: Option<Monotonic>,
 }
 
-/// A change of one kind's alert.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum DeadLetterAlertUpdate {
-    /// The number of new dead letters, whether there may be more, and the commonest reason.
-    New {
-        count: u64,
-        more: bool,
-        reason: FailureReason,
-    },
-    /// The kind has had no new dead letter for a while.
-    Resolved,
-}
-
-impl DeadLetterTracker {
+impl DeadLetterCounter {
     pub(super) fn new(began: Monotonic) -> Self {
         Self {
             began,
@@ -63,6 +57,7 @@ impl DeadLetterTracker {
             failed_totals: HashMap::new(),
             already_read: HashSet::new(),
             kinds: BTreeMap::new(),
+            total: 0,
         }
     }
 
@@ -127,112 +122,97 @@ impl DeadLetterTracker {
         Ok(())
     }
 
-    fn count_dead_letter(&mut self, kind: Name, reason: FailureReason, is_partial: bool) {
+    pub(super) fn count_dead_letter(
+        &mut self,
+        kind: Name,
+        reason: FailureReason,
+        is_partial: bool,
+    ) {
+        self.total += 1;
         let unreported = self.kinds.entry(kind).or_default();
         *unreported.reasons.entry(reason).or_default() += 1;
         unreported.is_partial |= is_partial;
     }
 
-    /// Returns the updates that may be sent now, and resets the counts of their kinds.
-    pub(super) fn take_due_updates(
+    /// Takes the counts of the kinds that may have a message now.
+    pub(super) fn take_check(
         &mut self,
+        tracker: &AlertTracker,
         now: Monotonic,
-    ) -> Vec<(Name, DeadLetterAlertUpdate)> {
-        let due = self
-            .kinds
-            .iter_mut()
-            .filter(|(_, kind)| kind.next_report.is_none_or(|next| next <= now));
+        publisher: &AlertPublisher<'_>,
+    ) -> DeadLetterCheck {
+        let is_due = |kind: &Name, _: &mut UnreportedDeadLetters| {
+            tracker.may_repeat(&publisher.alert_key(&alert_name(kind)), now)
+        };
+        let due = self.kinds.extract_if(.., is_due).take(KINDS_MAX);
+        let messages = due
+            .filter_map(|(kind, new)| new.message(kind, publisher))
+            .collect();
 
-        let mut updates = Vec::new();
-        for (name, unreported) in due.take(KINDS_MAX) {
-            let commonest = unreported
-                .reasons
-                .iter()
-                .max_by_key(|(reason, count)| (**count, reason.as_str()));
-            let update = match commonest {
-                Some((reason, _)) => DeadLetterAlertUpdate::New {
-                    count: unreported.reasons.values().sum(),
-                    more: unreported.is_partial,
-                    reason: *reason,
-                },
-                None => DeadLetterAlertUpdate::Resolved,
-            };
-
-            updates.push((name.clone(), update));
-            *unreported = UnreportedDeadLetters {
-                next_report: Some(now + REPORT_INTERVAL),
-                ..UnreportedDeadLetters::default()
-            };
+        DeadLetterCheck {
+            messages,
+            total: self.total,
+            waiting_kinds: self.kinds.keys().cloned().collect(),
         }
-
-        for (name, update) in &updates {
-            if *update == DeadLetterAlertUpdate::Resolved {
-                self.kinds.remove(name);
-            }
-        }
-        updates
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn alert_name(kind: &Name) -> String {
+    format!("dead/{kind}")
+}
 
-    #[test]
-    fn a_kind_has_one_message_in_ten_minutes_with_count_and_commonest_reason() {
-        let mut tracker = DeadLetterTracker::new(monotonic());
-        let start = monotonic();
-        let kind = || Name::new("k").expect("a name");
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let new = |count, reason| {
-            vec![(
-                kind(),
-                DeadLetterAlertUpdate::New {
-                    count,
-                    more: false,
-                    reason,
-                },
-            )]
+impl UnreportedDeadLetters {
+    fn message(&self, kind: Name, publisher: &AlertPublisher<'_>) -> Option<AlertMessage> {
+        let reasons = self.reasons.iter();
+        let (&reason, _) = reasons.max_by_key(|(reason, count)| (**count, reason.as_str()))?;
+        let count = self.reasons.values().sum();
+
+        let at_least = if self.is_partial { "at least " } else { "" };
+        let letters = count_with_noun(count, "new dead letter");
+        let text = format!("{at_least}{letters} of kind {kind}; the commonest reason: {reason}");
+        let message = publisher
+            .message(AlertCategory::DeadLetters, &alert_name(&kind), text)
+            .with_problem(&dead_letters_problem(kind.as_str(), count));
+
+        Some(AlertMessage {
+            kind: Some(kind),
+            dead: Some(count),
+            reason: Some(reason),
+            ..message
+        })
+    }
+}
+
+pub(super) struct DeadLetterCheck {
+    messages: Vec<AlertMessage>,
+    total: u64,
+    /// The kinds whose new dead letters are reported later.
+    waiting_kinds: HashSet<Name>,
+}
+
+impl AlertCheck for DeadLetterCheck {
+    const CATEGORIES: &'static [AlertCategory] = &[AlertCategory::DeadLetters];
+
+    fn findings(&self) -> Vec<Finding> {
+        let finding = |message: &AlertMessage| Finding {
+            count: self.total,
+            ..Finding::new(message.clone(), Measure::Presence)
         };
+        self.messages.iter().map(finding).collect()
+    }
 
-        for reason in [
-            FailureReason::Timeout,
-            FailureReason::Error,
-            FailureReason::Timeout,
-        ] {
-            tracker.count_dead_letter(kind(), reason, false);
+    fn absence(&self, message: &AlertMessage) -> Absence {
+        match &message.kind {
+            Some(kind) if self.waiting_kinds.contains(kind) => Absence::Unknown,
+            _ => Absence::Gone,
         }
-        assert_eq!(
-            tracker.take_due_updates(at(0)),
-            new(3, FailureReason::Timeout)
-        );
+    }
 
-        for second in 1..600 {
-            tracker.count_dead_letter(kind(), FailureReason::Panic, false);
-            assert_eq!(tracker.take_due_updates(at(second)), []);
-        }
-        assert_eq!(
-            tracker.take_due_updates(at(600)),
-            new(599, FailureReason::Panic)
-        );
-        assert_eq!(tracker.take_due_updates(at(1_199)), []);
-        assert_eq!(
-            tracker.take_due_updates(at(1_200)),
-            [(kind(), DeadLetterAlertUpdate::Resolved)]
-        );
-
-        tracker.count_dead_letter(kind(), FailureReason::Trap, true);
-        let updates = tracker.take_due_updates(at(1_201));
-        assert_eq!(
-            updates,
-            [(
-                kind(),
-                DeadLetterAlertUpdate::New {
-                    count: 1,
-                    more: true,
-                    reason: FailureReason::Trap
-                }
-            )]
-        );
+    fn ending(&self, message: &AlertMessage, _is_shared: bool) -> String {
+        let kind = message.kind.as_ref().map_or("", Name::as_str);
+        format!(
+            "no new dead letters of kind {kind} for {}",
+            human_duration(TEN_MINUTES)
+        )
     }
 }

@@ -3,7 +3,7 @@
 //! The webhook gets only the latest state of each alert, one call at a time. So a slow or broken
 //! webhook causes no growing queue. Once it works again, it gets the alerts that are still open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,9 @@ use super::webhook_client::{AlertDeliveryError, AlertWebhookClient};
 const REPEAT_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Urgent messages overtake others that have waited less than this.
 const URGENT_HEAD_START: Duration = Duration::from_secs(120);
+/// How many events wait for a store that is away, and how often it is tried.
+const UNRECORDED_EVENTS_MAX: usize = 1_000;
+const RECORD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The alerts that were sent since the last write to the store, by key: `Some` if open, `None` if resolved.
 pub(super) type UnsavedAlertChanges = BTreeMap<String, Option<OpenAlert>>;
@@ -41,8 +44,8 @@ pub(super) struct AlertDispatcher {
     /// One dispatcher for each further member of an Alertmanager cluster, so that a member that hangs
     /// delays no other.
     cluster_members: Vec<Self>,
-    /// The events that are not recorded yet.
-    unrecorded_events: Mutex<Vec<FleetEventRecord>>,
+    /// The events that are not recorded yet, with their times.
+    unrecorded_events: Mutex<VecDeque<(Monotonic, FleetEventRecord)>>,
     event_queued: Notify,
 }
 
@@ -54,8 +57,6 @@ struct AlertDeliveryState {
     open_at_receiver: Option<OpenAlert>,
     /// Why the latest call has failed.
     error: Option<String>,
-    /// Since when every check has found the problem gone.
-    healthy_since: Option<Monotonic>,
 }
 
 impl AlertDispatcher {
@@ -73,13 +74,22 @@ impl AlertDispatcher {
         std::iter::once(self).chain(&self.cluster_members)
     }
 
-    /// Writes the events of the alerts to the store, until the future is dropped.
+    /// Writes the events of the alerts to the store, until the future is dropped. Those of an outage
+    /// wait for its end.
     pub(super) async fn run_event_recorder(&self, store: &dyn Store) {
         loop {
-            self.event_queued.notified().await;
-            let unrecorded = std::mem::take(&mut *self.unrecorded_events.lock());
-            for event in unrecorded {
-                events::record_or_warn(store, event).await;
+            let oldest = self.unrecorded_events.lock().pop_front();
+            let Some((at, event)) = oldest else {
+                self.event_queued.notified().await;
+                continue;
+            };
+
+            while let Err(error) = events::record_past(store, event.clone(), at).await {
+                if !error.is_passing() {
+                    tracing::warn!(%error, event = event.text, "cannot record an event");
+                    break;
+                }
+                tokio::time::sleep(RECORD_RETRY_INTERVAL).await;
             }
         }
     }
@@ -96,71 +106,12 @@ impl AlertDispatcher {
         (message.status == AlertStatus::Firing).then(|| Arc::clone(message))
     }
 
-    /// The last messages of the open alerts with this subject.
-    pub(super) fn firing_messages(&self, subject: AlertCategory) -> Vec<Arc<AlertMessage>> {
-        let alerts = self.alerts.lock();
-        alerts
-            .values()
-            .map(|alert| &alert.message)
-            .filter(|message| message.alert == subject && message.status == AlertStatus::Firing)
-            .cloned()
-            .collect()
-    }
-
     /// Publishes a message that needs no action, and opens no alert.
     pub(super) fn publish_info(&self, message: AlertMessage) {
         self.publish(AlertMessage {
             status: AlertStatus::Info,
             ..message
         });
-    }
-
-    /// Resolves the alert with this message's key, if it is open. The resolution has this message's
-    /// text and common fields, and takes its other fields from the open alert.
-    pub(super) fn resolve(&self, resolution: AlertMessage) {
-        let AlertMessage {
-            key, text, common, ..
-        } = resolution;
-        if let Some(open) = self.firing_message(&key) {
-            self.publish(AlertMessage::resolving(
-                open.to_open_alert(),
-                key,
-                text,
-                &common,
-            ));
-        }
-    }
-
-    /// Records one check of an alert's problem. Resolves the alert once all checks have been healthy
-    /// for `recovery_time`.
-    pub(super) fn track_recovery(
-        &self,
-        resolution: AlertMessage,
-        is_healthy: bool,
-        now: Monotonic,
-        recovery_time: Duration,
-    ) {
-        let healthy_since = self
-            .alerts
-            .lock()
-            .get_mut(&resolution.key)
-            .and_then(|alert| {
-                let is_recovering = is_healthy && alert.message.status == AlertStatus::Firing;
-                alert.healthy_since = is_recovering.then(|| alert.healthy_since.unwrap_or(now));
-                alert.healthy_since
-            });
-
-        if healthy_since.is_some_and(|since| since + recovery_time <= now) {
-            self.resolve(resolution);
-        }
-    }
-
-    /// Whether an open alert is about to end.
-    pub(super) fn has_recovering_alert(&self) -> bool {
-        self.alerts
-            .lock()
-            .values()
-            .any(|alert| alert.healthy_since.is_some())
     }
 
     /// Drops the alerts about the store without resolving them. Another runner reports on the store
@@ -235,9 +186,10 @@ impl AlertDispatcher {
                 && open.cause == message.cause
         });
         if !is_repeat {
-            self.unrecorded_events
-                .lock()
-                .push(history::alert_event(&message));
+            let mut unrecorded = self.unrecorded_events.lock();
+            if unrecorded.len() < UNRECORDED_EVENTS_MAX {
+                unrecorded.push_back((monotonic(), history::alert_event(&message)));
+            }
             self.event_queued.notify_one();
         }
 
@@ -263,7 +215,6 @@ impl AlertDispatcher {
             send_at: Some(monotonic()),
             open_at_receiver: open_at_receiver.or(inherited),
             error,
-            healthy_since: None,
         };
         alerts.insert(alert.message.key.clone(), alert);
         self.message_queued.notify_one();
@@ -432,6 +383,13 @@ mod tests {
         )
     }
 
+    fn resolution(key: &str) -> AlertMessage {
+        AlertMessage {
+            status: AlertStatus::Resolved,
+            ..message(key)
+        }
+    }
+
     fn next(dispatcher: &AlertDispatcher) -> Option<(String, AlertStatus)> {
         dispatcher
             .next_delivery()
@@ -441,14 +399,14 @@ mod tests {
     #[test]
     fn a_webhook_gets_the_latest_state_of_each_alert() {
         let dispatcher = AlertDispatcher::for_urls(1);
-        dispatcher.resolve(message("never raised"));
+        dispatcher.publish(resolution("never raised"));
         dispatcher.publish(message("short"));
-        dispatcher.resolve(message("short"));
+        dispatcher.publish(resolution("short"));
         assert_eq!(next(&dispatcher), None, "it is over before it was sent");
         dispatcher.publish(message("a"));
         let (_, sent) = dispatcher.next_delivery().expect("a message");
         // While that is on its way, the alert ends.
-        dispatcher.resolve(message("a"));
+        dispatcher.publish(resolution("a"));
         assert!(!dispatcher.is_open("a"));
         dispatcher.mark_delivered(&sent, None);
         assert_eq!(
@@ -523,7 +481,7 @@ mod tests {
         let dispatcher = AlertDispatcher::for_urls(1);
         for _ in 0..1_000 {
             dispatcher.publish(message("a"));
-            dispatcher.resolve(message("a"));
+            dispatcher.publish(resolution("a"));
             dispatcher.publish(message("b"));
         }
         assert_eq!(

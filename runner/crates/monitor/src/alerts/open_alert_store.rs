@@ -22,12 +22,14 @@ use serde_json::{Map, Value, json};
 use super::dispatcher::{AlertDispatcher, UnsavedAlertChanges};
 use super::matching::alert_covers_problem;
 use super::message::AlertMessage;
-use super::persistent::recovery_time;
-use super::publisher::StoreAlertPublisher;
+use super::publisher::AlertPublisher;
+use super::rules::AlertRule;
 use crate::verdict::FleetHealthVerdict;
 
 /// When a write that has failed is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Another process's alert `dead_letters` ends after this multiple of `alert_after`.
+const DEAD_LETTERS_RECOVERY_FACTOR: u32 = 20;
 
 #[derive(Clone)]
 pub(super) struct OpenAlertStore {
@@ -145,7 +147,7 @@ impl OpenAlertStore {
         &mut self,
         verdict: &FleetHealthVerdict,
         now: Monotonic,
-        publisher: &StoreAlertPublisher<'_>,
+        publisher: &AlertPublisher<'_>,
     ) {
         let healthy_before = std::mem::take(&mut self.healthy_since);
         for (key, open) in publisher.dispatcher.inherited_alerts() {
@@ -160,8 +162,11 @@ impl OpenAlertStore {
             }
 
             let since = healthy_before.get(&key).copied().unwrap_or(now);
-            let resolve_after = self.alert_after + recovery_time(open.alert, self.alert_after);
-            if now.saturating_duration_since(since) < resolve_after {
+            let ends_after = match open.alert {
+                AlertCategory::DeadLetters => self.alert_after * DEAD_LETTERS_RECOVERY_FACTOR,
+                alert => AlertRule::of(alert, None, self.alert_after).ends_after,
+            };
+            if now < since + self.alert_after + ends_after {
                 self.healthy_since.insert(key, since);
                 continue;
             }
@@ -174,7 +179,7 @@ impl OpenAlertStore {
                 open.runner
             );
             let resolution = AlertMessage::resolving(open, key, text, publisher.common);
-            publisher.publish(resolution);
+            publisher.dispatcher.publish(resolution);
         }
     }
 }

@@ -1,10 +1,8 @@
-//! The alerts about late queues: one for each of the first few, and one that the others share.
+//! The alerts about late queues: one for each of the first few, and one that the others share. While no
+//! runner is live, one alert stands for all.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::liveness::{is_live, serving_runners};
@@ -12,251 +10,160 @@ use hourhand_fleet::open_alert::AlertCategory;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_store::SessionSnapshot;
+use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
 
+use super::finding::{Absence, AlertCheck, Finding, Measure, OWN_ALERTS_MAX, SharedAlert};
 use super::message::AlertMessage;
-use super::overdue::{LateQueueDetector, OverdueQueue};
-use super::persistent::UPDATE_INTERVAL_FACTOR;
-use super::publisher::StoreAlertPublisher;
+use super::overdue::OverdueQueue;
+use super::publisher::AlertPublisher;
 use crate::verdict::FleetHealthVerdict;
 use crate::verdict::unserved::START_A_RUNNER;
 
-/// How many queues get an alert of their own. For an urgent queue only urgent alerts count, so paused
-/// queues can't crowd it out.
-const OWN_ALERTS_MAX: usize = 10;
 const NO_RUNNER: &str = "no runner is live, start one with `hourhand run`";
+/// The name of the alert that no runner is live.
+const RUNNERS: &str = "runners";
 
-pub(super) struct LateQueueAlerter {
-    alert_after: Duration,
-    detector: LateQueueDetector,
-    /// The store's time of the last reading.
-    last_reading_ms: Option<u64>,
-    shared_members: BTreeMap<Name, LateQueueInSharedAlert>,
-    /// When the shared alert may next report new members.
-    next_members_update: Monotonic,
-    /// When open alerts may next report a changed cause.
-    next_causes_update: Monotonic,
+pub(super) struct LateQueueCheck<'a> {
+    pub(super) verdict: &'a FleetHealthVerdict,
+    pub(super) reading: &'a StoreStatsSnapshot,
+    /// The worst comes first.
+    pub(super) queues: Vec<OverdueQueue<'a>>,
+    pub(super) alert_after: Duration,
+    pub(super) publisher: &'a AlertPublisher<'a>,
 }
 
-struct LateQueueInSharedAlert {
-    urgent: bool,
-    is_reported: bool,
-}
+impl AlertCheck for LateQueueCheck<'_> {
+    const CATEGORIES: &'static [AlertCategory] = &[AlertCategory::Overdue];
 
-impl LateQueueAlerter {
-    pub(super) fn new(alert_after: Duration, now: Monotonic) -> Self {
-        Self {
-            alert_after,
-            detector: LateQueueDetector::new(alert_after),
-            last_reading_ms: None,
-            shared_members: BTreeMap::new(),
-            next_members_update: now,
-            next_causes_update: now,
-        }
-    }
+    fn findings(&self) -> Vec<Finding> {
+        let has_runner = self.has_runner();
+        // A new runner has until the end of that alert to catch up.
+        let lacked_runner = self
+            .publisher
+            .dispatcher
+            .is_open(&self.publisher.alert_key(RUNNERS));
+        let is_runner_loading = serving_runners(&self.reading.sessions, self.reading.counts.now_ms)
+            .any(|info| info.loading);
 
-    /// Fires, updates and resolves alerts by a new verdict. `is_runner` is false in `hourhand watch`.
-    pub(super) fn update(
-        &mut self,
-        verdict: &FleetHealthVerdict,
-        is_runner: bool,
-        now: Monotonic,
-        publisher: &StoreAlertPublisher<'_>,
-    ) {
-        let Some(reading) = &verdict.reading else {
-            return;
-        };
-
-        // A large store's reading serves several checks. Compared with itself, a queue that catches
-        // up would seem stuck.
-        let reading_ms = reading.counts.now_ms;
-        if self.last_reading_ms == Some(reading_ms) {
-            return;
-        }
-        self.last_reading_ms = Some(reading_ms);
-
-        let mut stuck = self.detector.find_stuck_queues(&verdict.problems, now);
-        let has_no_runner = !reading
-            .sessions
-            .iter()
-            .any(|session| has_started(session, reading_ms));
-        let mut causes = verdict.problems.iter().map(|problem| problem.cause);
-        if has_no_runner && (is_runner || causes.any(|cause| cause == ProblemCause::FailingClaims))
-        {
-            // Runners only seem lost, because their heartbeats fail. The alert about the claims or
-            // the store covers that.
-            return;
-        }
-
-        let no_runner_key = publisher.alert_key("runners");
-        let had_no_runner_alert = publisher.dispatcher.is_open(&no_runner_key);
-        self.resolve_recovered(verdict, has_no_runner, now, publisher);
-        if had_no_runner_alert {
-            // A new runner has until the end of that alert to catch up.
-            return;
-        }
-        if has_no_runner {
-            if !stuck.is_empty() {
-                stuck.sort_by_key(|late| !late.problem.is_urgent());
-                let message = shared_message(
-                    no_runner_key,
-                    &stuck,
-                    Some(ProblemCause::NoRunner),
-                    publisher,
-                );
-                publisher.publish(message);
-            }
-            return;
-        }
-
-        let is_runner_loading =
-            serving_runners(&reading.sessions, reading_ms).any(|info| info.loading);
-        stuck.sort_by_key(|late| Reverse((late.problem.is_urgent(), late.delay)));
-        self.publish_own_alerts(&stuck, is_runner_loading, now, publisher);
-
-        stuck.retain(|late| self.shared_members.contains_key(late.queue));
-        self.publish_shared_alert(stuck, now, publisher);
-    }
-
-    /// Fires or updates the alerts of single queues. Queues over the limit join the shared alert.
-    fn publish_own_alerts(
-        &mut self,
-        stuck: &[OverdueQueue<'_>],
-        is_runner_loading: bool,
-        now: Monotonic,
-        publisher: &StoreAlertPublisher<'_>,
-    ) {
-        let mut own_alerts = publisher.dispatcher.firing_messages(AlertCategory::Overdue);
-        own_alerts.retain(|alert| alert.queue.is_some());
-        let mut total_count = own_alerts.len();
-        let mut urgent_count = own_alerts.iter().filter(|alert| alert.urgent).count();
-
-        let may_update_causes = self.next_causes_update <= now;
-        if may_update_causes {
-            self.next_causes_update = now + UPDATE_INTERVAL_FACTOR * self.alert_after;
-        }
-
-        for late in stuck {
+        let queues = self.queues.iter().map(|late| {
             let cause = late.problem.cause;
-            let is_urgent = late.problem.is_urgent();
-            let open_alert = own_alerts
-                .iter()
-                .find(|alert| alert.queue.as_ref() == Some(late.queue));
-
-            if let Some(open) = open_alert {
-                let needs_update =
-                    open.urgent != is_urgent || may_update_causes && open.cause != Some(cause);
-                if !needs_update {
-                    continue;
-                }
-            } else {
-                let competing_alerts = if is_urgent { urgent_count } else { total_count };
-                if !self.try_assign_own_alert(late, competing_alerts) {
-                    continue;
-                }
-                total_count += 1;
-                urgent_count += usize::from(is_urgent);
-            }
-
             let may_be_loading_handler = cause == ProblemCause::NoHandler && is_runner_loading;
-            if !may_be_loading_handler {
-                publisher.publish(single_queue_message(late, publisher));
+            Finding {
+                variant: Some(cause.to_string()),
+                shared: Some(SharedAlert {
+                    key: self.publisher.alert_key("more-queues"),
+                    own_alerts_max: OWN_ALERTS_MAX,
+                }),
+                is_silent: !has_runner || lacked_runner || may_be_loading_handler,
+                ..Finding::new(self.queue_message(late), Measure::Lag(late.delay))
             }
+        });
+
+        let mut findings: Vec<Finding> = queues.collect();
+        if !has_runner {
+            findings.extend(self.no_runner_finding());
+        }
+        findings
+    }
+
+    fn absence(&self, message: &AlertMessage) -> Absence {
+        match &message.queue {
+            Some(queue) if waits_for_application(queue, self.verdict) => Absence::Unknown,
+            _ => Absence::Gone,
         }
     }
 
-    /// Returns whether a queue gets an alert of its own. Otherwise the queue joins the shared alert,
-    /// and can leave it only by becoming urgent. A thousand queues that recover in turn must not each
-    /// get an alert in turn.
-    fn try_assign_own_alert(&mut self, late: &OverdueQueue<'_>, competing_alerts: usize) -> bool {
-        let urgent = late.problem.is_urgent();
-        let is_reported = match self.shared_members.remove(late.queue) {
-            Some(member) if member.urgent || !urgent => member.is_reported,
-            _ if competing_alerts < OWN_ALERTS_MAX => return true,
-            _ => false,
-        };
+    fn combine(&self, members: &[&AlertMessage]) -> AlertMessage {
+        let longest = members
+            .iter()
+            .filter_map(|member| member.late_seconds)
+            .max();
+        let overdue = members.iter().filter_map(|member| member.overdue).sum();
+        let text = format!(
+            "{} of queues {}, overdue by up to {}",
+            job_count(overdue),
+            abbreviated_list(members.iter().filter_map(|member| member.queue.as_ref())),
+            human_duration(Duration::from_secs(longest.unwrap_or_default()))
+        );
 
-        let member = LateQueueInSharedAlert {
-            urgent,
-            is_reported,
-        };
-        self.shared_members.insert(late.queue.clone(), member);
-        false
-    }
-
-    /// Sends the shared alert at once if it is new or has another urgency. Updates for new members
-    /// are throttled.
-    fn publish_shared_alert(
-        &mut self,
-        mut stuck: Vec<OverdueQueue<'_>>,
-        now: Monotonic,
-        publisher: &StoreAlertPublisher<'_>,
-    ) {
-        let key = publisher.alert_key("more-queues");
-        let urgent = self.shared_members.values().any(|member| member.urgent);
-        let is_reported = |late: &OverdueQueue<'_>| self.shared_members[late.queue].is_reported;
-
-        stuck.sort_by_key(|late| (!late.problem.is_urgent(), is_reported(late)));
-        let Some(worst) = stuck.first() else {
-            return;
-        };
-        if worst.problem.is_urgent() != urgent {
-            // The urgent members may be catching up.
-            return;
-        }
-
-        let open_alert = publisher.dispatcher.firing_message(&key);
-        if open_alert.is_some_and(|open| open.urgent == urgent) {
-            if now < self.next_members_update || stuck.iter().all(is_reported) {
-                return;
-            }
-            self.next_members_update = now + UPDATE_INTERVAL_FACTOR * self.alert_after;
-        }
-
-        publisher.publish(shared_message(key, &stuck, None, publisher));
-        for late in stuck {
-            if let Some(member) = self.shared_members.get_mut(late.queue) {
-                member.is_reported = true;
-            }
+        AlertMessage {
+            text,
+            queue: None,
+            cause: None,
+            size: Some(overdue),
+            next_step: Some("`hourhand stats` lists their causes".to_owned()),
+            overdue: Some(overdue),
+            late_seconds: longest,
+            ..members[0].clone()
         }
     }
 
-    /// Resolves the alerts about queues that have been on time for as long as an alert takes to fire.
-    fn resolve_recovered(
-        &mut self,
-        verdict: &FleetHealthVerdict,
-        has_no_runner: bool,
-        now: Monotonic,
-        publisher: &StoreAlertPublisher<'_>,
-    ) {
-        let is_late =
-            |queue: &Name| self.detector.is_late(queue) || waits_for_application(queue, verdict);
-        self.shared_members
-            .retain(|queue, _| self.detector.is_late(queue));
-
-        for open in publisher.dispatcher.firing_messages(AlertCategory::Overdue) {
-            let (is_healthy, text) = match (&open.queue, open.cause) {
-                (Some(queue), _) => (!is_late(queue), format!("queue {queue} is on time again")),
-                (None, Some(_)) if !has_no_runner => (true, "a runner is live again".to_owned()),
-                (None, Some(_)) => (
-                    self.detector.is_empty(),
-                    "no queue is late any more".to_owned(),
-                ),
-                (None, None) => (
-                    self.shared_members.is_empty(),
-                    "no other queue is late any more".to_owned(),
-                ),
-            };
-            let resolution = AlertMessage::new(
-                AlertCategory::Overdue,
-                open.key.clone(),
-                text,
-                publisher.common,
-            );
-            publisher
-                .dispatcher
-                .track_recovery(resolution, is_healthy, now, self.alert_after);
+    fn ending(&self, message: &AlertMessage, is_shared: bool) -> String {
+        match &message.queue {
+            Some(queue) => format!("queue {queue} is on time again"),
+            None if is_shared => "no other queue is late any more".to_owned(),
+            None if self.has_runner() => "a runner is live again".to_owned(),
+            None => "no queue is late any more".to_owned(),
         }
+    }
+}
+
+impl LateQueueCheck<'_> {
+    pub(super) fn has_runner(&self) -> bool {
+        let mut sessions = self.reading.sessions.iter();
+        sessions.any(|session| has_started(session, self.reading.counts.now_ms))
+    }
+
+    fn queue_message(&self, late: &OverdueQueue<'_>) -> AlertMessage {
+        let OverdueQueue {
+            queue,
+            overdue_jobs,
+            delay,
+            problem,
+        } = *late;
+
+        let reason = match problem.cause {
+            ProblemCause::PausedQueue => "the queue is paused",
+            ProblemCause::NoRunner => NO_RUNNER,
+            _ => &problem.detail,
+        };
+        let text = format!(
+            "{} of queue {queue}, overdue by up to {}: {reason}",
+            job_count(overdue_jobs),
+            human_duration(delay)
+        );
+
+        let message =
+            self.publisher
+                .message(AlertCategory::Overdue, &format!("overdue/{queue}"), text);
+        AlertMessage {
+            queue: Some(queue.clone()),
+            overdue: Some(overdue_jobs),
+            late_seconds: Some(delay.as_secs()),
+            ..message.with_problem(problem)
+        }
+    }
+
+    /// Sums up the queues that are late enough for an alert.
+    fn no_runner_finding(&self) -> Option<Finding> {
+        let longest = self.queues.iter().map(|late| late.delay).max()?;
+        let members: Vec<AlertMessage> = self
+            .queues
+            .iter()
+            .filter(|late| late.delay >= self.alert_after.min(longest))
+            .map(|late| self.queue_message(late))
+            .collect();
+
+        let sum = self.combine(&Vec::from_iter(&members));
+        let message = AlertMessage {
+            key: self.publisher.alert_key(RUNNERS),
+            text: format!("{}: {NO_RUNNER}", sum.text),
+            cause: Some(ProblemCause::NoRunner),
+            next_step: Some(START_A_RUNNER.to_owned()),
+            ..sum
+        };
+        Some(Finding::new(message, Measure::Lag(longest)))
     }
 }
 
@@ -290,75 +197,6 @@ fn waits_for_application(queue: &Name, verdict: &FleetHealthVerdict) -> bool {
     has_jobs && waiting_kinds.any(|kind| counts.kinds.contains(kind) && !has_completed_lately(kind))
 }
 
-fn single_queue_message(
-    stuck: &OverdueQueue<'_>,
-    publisher: &StoreAlertPublisher<'_>,
-) -> AlertMessage {
-    let OverdueQueue {
-        queue,
-        overdue_jobs,
-        delay,
-        problem,
-    } = *stuck;
-
-    let reason = match problem.cause {
-        ProblemCause::PausedQueue => "the queue is paused",
-        ProblemCause::NoRunner => NO_RUNNER,
-        _ => &problem.detail,
-    };
-    let text = format!(
-        "{} of queue {queue}, overdue by up to {}: {reason}",
-        job_count(overdue_jobs),
-        human_duration(delay)
-    );
-
-    let key = publisher.alert_key(&format!("overdue/{queue}"));
-    AlertMessage {
-        queue: Some(queue.clone()),
-        overdue: Some(overdue_jobs),
-        late_seconds: Some(delay.as_secs()),
-        ..AlertMessage::new(AlertCategory::Overdue, key, text, publisher.common)
-            .with_problem(problem)
-    }
-}
-
-/// One alert for several queues. The first is the worst.
-fn shared_message(
-    key: String,
-    stuck: &[OverdueQueue<'_>],
-    cause: Option<ProblemCause>,
-    publisher: &StoreAlertPublisher<'_>,
-) -> AlertMessage {
-    let max_delay = stuck
-        .iter()
-        .map(|member| member.delay)
-        .max()
-        .unwrap_or_default();
-    let overdue = stuck.iter().map(|member| member.overdue_jobs).sum();
-    let queues = abbreviated_list(stuck.iter().map(|member| member.queue));
-
-    let (reason, next_step) = if cause.is_some() {
-        (format!(": {NO_RUNNER}"), START_A_RUNNER)
-    } else {
-        (String::new(), "`hourhand stats` lists their causes")
-    };
-    let text = format!(
-        "{} of queues {queues}, overdue by up to {}{reason}",
-        job_count(overdue),
-        human_duration(max_delay)
-    );
-
-    AlertMessage {
-        cause,
-        size: Some(overdue),
-        next_step: Some(next_step.to_owned()),
-        overdue: Some(overdue),
-        late_seconds: Some(max_delay.as_secs()),
-        ..AlertMessage::new(AlertCategory::Overdue, key, text, publisher.common)
-            .with_problem(stuck[0].problem)
-    }
-}
-
 /// Whether a runner is live, and no longer waits for its first handler.
 fn has_started(session: &SessionSnapshot, now_ms: u64) -> bool {
     let is_loading_first_handler = session
@@ -370,67 +208,9 @@ fn has_started(session: &SessionSnapshot, now_ms: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::clock::monotonic;
     use hourhand_fleet::samples::{NOW, session};
 
     use super::*;
-    use crate::alerts::dispatcher::AlertDispatcher;
-    use crate::alerts::message::CommonAlertFields;
-    use crate::snapshot_builder::TestSnapshotBuilder;
-
-    /// Whether the alert is open after each check, ten seconds apart. The queue is `L`ate, on time (`.`), or its only job is
-    /// `P`robing or `S`noozing. `=` repeats a late reading.
-    fn open_after(checks: &str) -> String {
-        let dispatcher = AlertDispatcher::for_urls(0);
-        let publisher = StoreAlertPublisher {
-            dispatcher: &dispatcher,
-            common: &CommonAlertFields::default(),
-            store_name: "s",
-        };
-        let start = monotonic();
-        let mut alerter = LateQueueAlerter::new(Duration::from_secs(30), start);
-        let mut now_ms = NOW;
-
-        let mut open = String::new();
-        for (index, check) in (0..).zip(checks.chars()) {
-            now_ms += u64::from(check != '=');
-            let builder = match check {
-                '.' => TestSnapshotBuilder::new(),
-                'S' => TestSnapshotBuilder::new()
-                    .scheduled("k", 1)
-                    .application_down(),
-                'P' => TestSnapshotBuilder::new().running(1, 3).application_down(),
-                _ => TestSnapshotBuilder::new().overdue(1, 90_000),
-            };
-            alerter.update(
-                &builder.at(now_ms).verdict(),
-                true,
-                start + Duration::from_secs(10 * index),
-                &publisher,
-            );
-            open.push(if dispatcher.is_open("s/overdue/q") {
-                '!'
-            } else {
-                '.'
-            });
-        }
-        open
-    }
-
-    #[test]
-    fn only_a_second_reading_confirms_a_late_queue() {
-        assert_eq!(open_after("L=L"), "..!");
-    }
-
-    #[test]
-    fn overdue_ends_after_thirty_good_seconds_in_a_row() {
-        assert_eq!(open_after("LL...L...."), ".!!!!!!!!.");
-    }
-
-    #[test]
-    fn overdue_stays_open_while_the_only_job_probes_its_application() {
-        assert_eq!(open_after("LLPPPPSSSS...."), ".!!!!!!!!!!!!.");
-    }
 
     #[test]
     fn a_runner_that_still_loads_its_first_module_has_not_started() {

@@ -1,4 +1,4 @@
-//! The loop that checks for problems, and passes them to the alerters.
+//! The loop that checks for problems, and passes them to the tracker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,27 +7,25 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::serving_runners;
 use hourhand_fleet::open_alert::AlertCategory;
-use hourhand_fleet::report::{LiveRunner, merged_outbox_reports};
+use hourhand_fleet::report::merged_outbox_reports;
 use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_handlers::canary::CanaryEvent;
 use hourhand_store::store_view::{StoreStatsCache, StoreStatsSnapshot};
 use hourhand_store::{Store, StoreError};
-use hourhand_telemetry::status::{NotReadyReason, READY_FOR, RunnerStatus};
-use hourhand_util::phrases::human_duration;
-use hourhand_util::units::count_with_noun;
+use hourhand_telemetry::status::RunnerStatus;
 
 use super::canaries::{self, CanaryEventPoller};
-use super::dead_letters::{DeadLetterAlertUpdate, DeadLetterTracker, REPORT_INTERVAL};
+use super::dead_letters::DeadLetterCounter;
 use super::dispatcher::AlertDispatcher;
 use super::message::{AlertMessage, CommonAlertFields};
 use super::open_alert_store::OpenAlertStore;
-use super::outboxes::OutboxTableAlerter;
+use super::outboxes::OutboxTableCheck;
 use super::overdue::waits_for_fleet_limit;
-use super::persistent::PersistentProblemAlerter;
-use super::publisher::StoreAlertPublisher;
-use super::queues::LateQueueAlerter;
-use super::versions::HandlerVersionMismatchAlerter;
-use crate::verdict::{self, FleetHealthVerdict};
+use super::process::{OwnClaimsCheck, StoreReadCheck};
+use super::publisher::AlertPublisher;
+use super::tracker::AlertTracker;
+use super::verdict_checks::VerdictChecks;
+use crate::verdict::FleetHealthVerdict;
 use crate::verdict_cache::HealthVerdictCache;
 
 /// The longest time between two checks while something is late.
@@ -43,34 +41,29 @@ pub(super) struct AlertWatcher {
     common: CommonAlertFields,
     /// `None` without a webhook.
     alert_store: Option<OpenAlertStore>,
-    alerters: StoreAlerters,
+    tracker: AlertTracker,
+    checks: StoreChecks,
     /// `watch` has not been able to read the store since then.
     unreadable_since: Option<Monotonic>,
 }
 
-/// The state of the alerts about the store, while this process reports them.
-struct StoreAlerters {
-    queues: LateQueueAlerter,
-    dead_letters: DeadLetterTracker,
+/// The state of the checks of the store, while this process reports on it.
+struct StoreChecks {
+    verdict: VerdictChecks,
+    dead_letters: DeadLetterCounter,
     canaries: CanaryEventPoller,
-    outboxes: OutboxTableAlerter,
-    versions: HandlerVersionMismatchAlerter,
-    persistent: PersistentProblemAlerter,
     /// The store's name, which begins the keys of its alerts.
     store_name: Option<String>,
     next_check: Monotonic,
 }
 
-impl StoreAlerters {
-    fn new(alert_after: Duration) -> Self {
+impl StoreChecks {
+    fn new(alert_after: Duration, is_runner: bool) -> Self {
         let now = monotonic();
         Self {
-            queues: LateQueueAlerter::new(alert_after, now),
-            dead_letters: DeadLetterTracker::new(now),
+            verdict: VerdictChecks::new(alert_after, is_runner),
+            dead_letters: DeadLetterCounter::new(now),
             canaries: CanaryEventPoller::default(),
-            outboxes: OutboxTableAlerter::new(alert_after),
-            versions: HandlerVersionMismatchAlerter::new(alert_after),
-            persistent: PersistentProblemAlerter::new(alert_after),
             store_name: None,
             next_check: now,
         }
@@ -96,10 +89,11 @@ impl AlertWatcher {
             alert_after,
             verdicts: HealthVerdictCache::new(stats_cache.clone(), own_claims),
             stats_cache,
+            checks: StoreChecks::new(alert_after, runner.is_some()),
             runner,
             common,
             alert_store,
-            alerters: StoreAlerters::new(alert_after),
+            tracker: AlertTracker::new(alert_after),
             unreadable_since: None,
         }
     }
@@ -118,11 +112,12 @@ impl AlertWatcher {
                 .is_none_or(|runner| runner.reporter.is_reporter());
             if !is_reporter {
                 // Another runner reports. If this one takes over, it must start from that moment.
-                self.alerters = StoreAlerters::new(self.alert_after);
+                self.checks = StoreChecks::new(self.alert_after, true);
                 if was_reporter {
+                    self.tracker.hand_over();
                     dispatcher.hand_over();
                 }
-            } else if self.alerters.next_check <= began || dispatcher.has_recovering_alert() {
+            } else if self.checks.next_check <= began || !self.tracker.is_idle() {
                 let result = self.check_store(dispatcher).await;
                 self.check_store_readable(result.err(), dispatcher);
             }
@@ -134,8 +129,6 @@ impl AlertWatcher {
         }
     }
 
-    /// Alerts if this runner's own claims fail. A runner whose slots are all busy is healthy: jobs
-    /// that wait for it get the alert `overdue`.
     fn check_own_claims(&mut self, dispatcher: &AlertDispatcher) {
         let Some(runner) = &self.runner else { return };
         self.common.last_claim_seconds = Some(runner.claims.time_since_success().as_secs());
@@ -144,122 +137,81 @@ impl AlertWatcher {
             .round_trip()
             .map(|took| took.as_millis() as u64);
 
-        let name = &self.common.runner;
-        let message = |text| {
-            let key = format!("claims/{name}");
-            AlertMessage::new(AlertCategory::Claims, key, text, &self.common)
+        let check = OwnClaimsCheck {
+            readiness: runner.claims.check_ready(),
+            common: &self.common,
         };
-
-        let readiness = runner.claims.check_ready();
-        let is_healthy = matches!(readiness, Ok(()) | Err(NotReadyReason::Full { .. }));
-        let resolution = message(format!("runner {name} claims jobs again"));
-        dispatcher.track_recovery(resolution, is_healthy, monotonic(), self.alert_after);
-
-        if let Err(ref reason @ NotReadyReason::NoClaim { since, ref error }) = readiness
-            && since >= self.alert_after.max(READY_FOR)
-        {
-            let problem = match error {
-                Some(error @ (StoreError::Unreachable(_) | StoreError::NotReady { .. })) => {
-                    verdict::unavailable_store_problem(error)
-                }
-                _ => verdict::runners::failing_claims_problem(),
-            };
-            let message =
-                message(format!("runner {name} starts no jobs: {reason}")).with_problem(&problem);
-            if !dispatcher.is_open(&message.key) {
-                dispatcher.publish(message);
-            }
-        }
+        let publisher = publisher(dispatcher, &self.common, &self.checks.store_name);
+        self.tracker.update(&check, monotonic(), &publisher);
     }
 
-    /// Alerts if `hourhand watch` can't read the store. In a runner, the alert about claims covers that.
+    /// Only for `hourhand watch`. In a runner, the alert about claims covers an outage.
     fn check_store_readable(&mut self, error: Option<StoreError>, dispatcher: &AlertDispatcher) {
         if self.runner.is_some() {
             return;
         }
 
-        let name = &self.common.runner;
-        let message = |text| {
-            AlertMessage::new(
-                AlertCategory::Store,
-                format!("store/{name}"),
-                text,
-                &self.common,
-            )
-        };
-        let resolution = message(format!("{name} can read the store again"));
-        dispatcher.track_recovery(resolution, error.is_none(), monotonic(), self.alert_after);
-
-        let Some(error) = error else {
-            self.unreadable_since = None;
-            return;
-        };
-
         let now = monotonic();
-        let unreadable_since = *self.unreadable_since.get_or_insert(now);
-        let outage = now.saturating_duration_since(unreadable_since);
+        let since = self.unreadable_since.unwrap_or(now);
+        self.unreadable_since = error.is_some().then_some(since);
 
-        let text = format!(
-            "{name} has not been able to read the store for {}: {error}",
-            human_duration(outage)
-        );
-        let message = message(text).with_problem(&verdict::unavailable_store_problem(&error));
-        if outage >= self.alert_after && !dispatcher.is_open(&message.key) {
-            dispatcher.publish(message);
-        }
+        let check = StoreReadCheck {
+            outage: error.map(|error| (error, now.saturating_duration_since(since))),
+            common: &self.common,
+        };
+        let publisher = publisher(dispatcher, &self.common, &self.checks.store_name);
+        self.tracker.update(&check, now, &publisher);
     }
 
-    /// Reads the latest verdict, passes it to every alerter, and schedules the next check.
+    /// Reads the latest verdict, runs every check of the store, and schedules the next.
     async fn check_store(&mut self, dispatcher: &AlertDispatcher) -> Result<(), StoreError> {
         let began = monotonic();
         let (verdict, reading) = match self.verdicts.read().await {
             Ok(latest) => latest,
             Err(error) => {
-                self.check_outboxes(dispatcher, None);
+                self.check_own_outboxes(dispatcher);
                 return Err(error);
             }
         };
 
-        if self.alerters.store_name.is_none() {
-            self.alerters.store_name = Some(read_store_name(&**self.stats_cache.store()).await?);
+        if self.checks.store_name.is_none() {
+            self.checks.store_name = Some(read_store_name(&**self.stats_cache.store()).await?);
         }
         if let Some(alert_store) = &self.alert_store {
             alert_store.load_into(dispatcher).await;
         }
         self.update_common_fields(&reading);
-        self.check_outboxes(dispatcher, Some(&verdict.runners));
 
-        let publisher = StoreAlertPublisher {
-            dispatcher,
-            common: &self.common,
-            store_name: self.alerters.store_name.as_deref().unwrap_or_default(),
+        let publisher = publisher(dispatcher, &self.common, &self.checks.store_name);
+        let outboxes = OutboxTableCheck {
+            reports: merged_outbox_reports(&verdict.runners),
+            are_reports_complete: !verdict.runners.is_empty(),
+            publisher: &publisher,
         };
-        let store = &**self.stats_cache.store();
-        self.alerters
-            .versions
-            .update(&verdict.differences, began, &publisher);
-        self.alerters.persistent.update(&verdict, began, &publisher);
+        self.tracker.update(&outboxes, began, &publisher);
+        self.checks
+            .verdict
+            .run(&verdict, &mut self.tracker, began, &publisher);
 
-        self.alerters
+        let store = &**self.stats_cache.store();
+        self.checks
             .dead_letters
             .poll(store, &reading.counts)
             .await?;
-        for (kind, update) in self.alerters.dead_letters.take_due_updates(began) {
-            report_dead_letters(kind, &update, &publisher);
-        }
-        for (kind, event) in self.alerters.canaries.poll(store, &reading).await? {
+        let dead_letters = self
+            .checks
+            .dead_letters
+            .take_check(&self.tracker, began, &publisher);
+        self.tracker.update(&dead_letters, began, &publisher);
+
+        for (kind, event) in self.checks.canaries.poll(store, &reading).await? {
             report_canary(&kind, &event, &publisher);
         }
-
-        let is_runner = self.runner.is_some();
-        self.alerters
-            .queues
-            .update(&verdict, is_runner, began, &publisher);
         if let Some(alert_store) = &mut self.alert_store {
             alert_store.resolve_inherited(&verdict, began, &publisher);
         }
 
-        self.alerters.next_check = began + self.min_time_to_next_check(&verdict);
+        self.checks.next_check = began + self.min_time_to_next_check(&verdict);
         Ok(())
     }
 
@@ -279,6 +231,9 @@ impl AlertWatcher {
             .problems
             .iter()
             .any(|problem| problem.is_overdue() || waits_for_fleet_limit(problem));
+        let has_late_rows = merged_outbox_reports(&verdict.runners)
+            .values()
+            .any(|report| report.waited() >= Duration::from_secs(1));
         // Failures become a problem only once they outweigh the successes of the last minutes.
         let hour = &verdict.last_hour;
         let has_recent_failures = hour
@@ -286,46 +241,38 @@ impl AlertWatcher {
             .iter()
             .any(|counts| counts.minute + RECENT_MINUTES > hour.minute && counts.failed() > 0);
 
-        let is_idle = !has_late_jobs
-            && !has_recent_failures
-            && self.alerters.outboxes.has_no_late_row()
-            && self.alerters.persistent.has_no_pending_alert();
-
-        if is_idle {
-            IDLE_CHECK_INTERVAL_MAX.min(self.alert_after)
-        } else {
+        if has_late_jobs || has_late_rows || has_recent_failures {
             Duration::ZERO
+        } else {
+            IDLE_CHECK_INTERVAL_MAX.min(self.alert_after)
         }
     }
 
-    /// Checks the outbox tables. `runners` is `None` if the store can't be read. A runner then still
-    /// has its own reports.
-    fn check_outboxes(&mut self, dispatcher: &AlertDispatcher, runners: Option<&[LiveRunner]>) {
-        let Some(store_name) = &self.alerters.store_name else {
+    /// While the store can't be read, a runner still has its own reports.
+    fn check_own_outboxes(&mut self, dispatcher: &AlertDispatcher) {
+        let (Some(runner), Some(_)) = (&self.runner, &self.checks.store_name) else {
             return;
         };
-        let now = monotonic();
-        let publisher = StoreAlertPublisher {
-            dispatcher,
-            common: &self.common,
-            store_name,
-        };
 
-        let Some(runners) = runners else {
-            let own_reports = self
-                .runner
-                .iter()
-                .flat_map(|runner| runner.metrics.outboxes.reports())
-                .collect();
-            return self.alerters.outboxes.update(own_reports, now, &publisher);
+        let publisher = publisher(dispatcher, &self.common, &self.checks.store_name);
+        let check = OutboxTableCheck {
+            reports: runner.metrics.outboxes.reports().into_iter().collect(),
+            are_reports_complete: false,
+            publisher: &publisher,
         };
+        self.tracker.update(&check, monotonic(), &publisher);
+    }
+}
 
-        self.alerters
-            .outboxes
-            .update(merged_outbox_reports(runners), now, &publisher);
-        if !runners.is_empty() {
-            self.alerters.outboxes.resolve_unreported(now, &publisher);
-        }
+fn publisher<'a>(
+    dispatcher: &'a AlertDispatcher,
+    common: &'a CommonAlertFields,
+    store_name: &'a Option<String>,
+) -> AlertPublisher<'a> {
+    AlertPublisher {
+        dispatcher,
+        common,
+        store_name: store_name.as_deref().unwrap_or_default(),
     }
 }
 
@@ -341,53 +288,14 @@ async fn read_store_name(store: &dyn Store) -> Result<String, StoreError> {
     }
 }
 
-fn report_canary(kind: &Name, event: &CanaryEvent, publisher: &StoreAlertPublisher<'_>) {
+fn report_canary(kind: &Name, event: &CanaryEvent, publisher: &AlertPublisher<'_>) {
     // Each decision has its own key, so the next one doesn't replace it before it is sent.
-    let key = publisher.alert_key(&format!("canary/{kind}/{}", event.at_ms));
+    let name = format!("canary/{kind}/{}", event.at_ms);
     let text = canaries::describe_event(kind, event);
     publisher.dispatcher.publish_info(AlertMessage {
         kind: Some(kind.clone()),
-        ..AlertMessage::new(AlertCategory::Canary, key, text, publisher.common)
+        ..publisher.message(AlertCategory::Canary, &name, text)
     });
-}
-
-fn report_dead_letters(
-    kind: Name,
-    update: &DeadLetterAlertUpdate,
-    publisher: &StoreAlertPublisher<'_>,
-) {
-    let key = publisher.alert_key(&format!("dead/{kind}"));
-    let message = |text| AlertMessage {
-        kind: Some(kind.clone()),
-        ..AlertMessage::new(AlertCategory::DeadLetters, key, text, publisher.common)
-    };
-
-    match *update {
-        DeadLetterAlertUpdate::New {
-            count,
-            more,
-            reason,
-        } => {
-            let at_least = if more { "at least " } else { "" };
-            let letters = count_with_noun(count, "new dead letter");
-            let text =
-                format!("{at_least}{letters} of kind {kind}; the commonest reason: {reason}");
-            let problem = verdict::failures::dead_letters_problem(kind.as_str(), count);
-
-            publisher.publish(AlertMessage {
-                dead: Some(count),
-                reason: Some(reason),
-                ..message(text).with_problem(&problem)
-            });
-        }
-        DeadLetterAlertUpdate::Resolved => {
-            let text = format!(
-                "no new dead letters of kind {kind} for {}",
-                human_duration(REPORT_INTERVAL)
-            );
-            publisher.resolve(message(text));
-        }
-    }
 }
 
 /// Sleeps until the next check. If the process was suspended meanwhile, it sleeps another
