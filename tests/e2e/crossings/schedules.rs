@@ -257,6 +257,9 @@ fn a_moved_job_follows_its_schedule(on: StoreKind) {
     add("1");
     postpone();
     let moved = next_job(&here, "a");
+    let shown = here.json(&["cron", "show", "a"]);
+    assert_eq!(shown["next"].as_array().map(Vec::len), Some(1), "{shown}");
+    assert_eq!(shown["next"][0]["at"], moved["due_at"]);
     add("2");
     let changed = next_job(&here, "a");
     assert_eq!(

@@ -62,7 +62,7 @@ fn a_candidate_that_comes_back_begins_anew() {
         PromotionStatus::Withdrawn
     );
     assert!(
-        !world.record.release_promoted(0),
+        !world.record.release_promoted("canary", 0),
         "the chain from 1 to 3 doesn't count"
     );
 

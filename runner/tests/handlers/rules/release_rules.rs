@@ -121,7 +121,7 @@ impl World {
             canary.with_state(CanaryState::Promoted),
             "test",
         );
-        self.record.release_promoted(self.now_ms)
+        self.record.release_promoted("canary", self.now_ms)
     }
 
     /// The kept release that a rollback goes to, judged by what `serves` sees of each.
@@ -333,7 +333,10 @@ fn random_release_changes_match_the_model() {
             "each set has its signature, and no other is kept"
         );
         assert!(
-            !world.record.clone().release_promoted(world.now_ms),
+            !world
+                .record
+                .clone()
+                .release_promoted("canary", world.now_ms),
             "step {step}: no old promotion counts"
         );
     }

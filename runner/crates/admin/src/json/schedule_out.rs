@@ -253,13 +253,7 @@ impl ScheduleDetailsOut {
     /// The schedule as it is at `now_ms`.
     pub fn new(name: &Name, record: &ScheduleRecord, now_ms: u64) -> Self {
         let next = match record.schedule.times() {
-            Ok(times) if !record.paused => upcoming_slots(
-                &times,
-                now_ms,
-                UPCOMING_SLOTS_SHOWN,
-                record.schedule.until_ms,
-                &record.spent,
-            ),
+            Ok(times) if !record.paused => upcoming_runs(record, &times, now_ms),
             _ => Vec::new(),
         };
         Self {
@@ -308,6 +302,27 @@ impl ScheduleDetailsOut {
         self.schedule.payload = None;
         self
     }
+}
+
+/// The next slots, with the times to which jobs of other slots were moved.
+fn upcoming_runs(
+    record: &ScheduleRecord,
+    times: &ScheduleTimes,
+    now_ms: u64,
+) -> Vec<ScheduleFireTimeOut> {
+    let until_ms = record.schedule.until_ms;
+    let mut runs = upcoming_slots(times, now_ms, UPCOMING_SLOTS_SHOWN, until_ms, &record.spent);
+
+    let moved = record
+        .postponed_runs_ms(now_ms)
+        .map(|due_ms| ScheduleFireTimeOut {
+            at: rfc3339(due_ms),
+            local: times.format_local(due_ms),
+        });
+    runs.extend(moved);
+    runs.sort_by(|a, b| a.at.cmp(&b.at));
+    runs.truncate(UPCOMING_SLOTS_SHOWN);
+    runs
 }
 
 /// The first `count` slots after `from_ms`, up to `until_ms`. Skips the `spent` slots, which get no

@@ -137,7 +137,7 @@ pub async fn apply_decision(
         }
 
         let previous_release = canaries.releases.current().cloned();
-        let has_switched = canaries.release_promoted(now_ms);
+        let has_switched = canaries.release_promoted(by, now_ms);
         let written = store
             .change_canaries(stored.version, &canaries.to_json())
             .await?;

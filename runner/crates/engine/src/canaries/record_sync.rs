@@ -96,7 +96,7 @@ pub(crate) async fn change_record(
             return Ok(());
         }
 
-        let has_promoted = canaries.release_promoted(now_ms);
+        let has_promoted = canaries.release_promoted("canary", now_ms);
         let written = store_handle
             .store
             .change_canaries(before.version, &canaries.to_json())

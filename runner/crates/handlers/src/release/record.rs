@@ -384,7 +384,7 @@ impl ReleaseHistory {
 impl CanariesRecord {
     /// Makes a new release of the candidates that are promoted. Call it after each change, before the record is written.
     /// Returns whether there were any.
-    pub fn release_promoted(&mut self, now_ms: u64) -> bool {
+    pub fn release_promoted(&mut self, by: &str, now_ms: u64) -> bool {
         let Some(mut next) = self.releases.current().cloned() else {
             return false;
         };
@@ -398,7 +398,7 @@ impl CanariesRecord {
         next.what = ReleaseAction::Promotion(promoted);
         // The time of the switch serves as the id: no other release has it.
         next.id = now_ms.max(next.at_ms.saturating_add(1));
-        next.by = "canary".to_owned();
+        next.by = by.to_owned();
         self.releases
             .push(next.without_unused_signatures(), now_ms, 0);
 

@@ -213,12 +213,13 @@ impl ScheduleRecord {
             .copied()
             .find(|slot| self.is_future_unspent_slot(*slot, now_ms));
         let next_slot = waiting.or_else(|| self.unspent_slot_after(times, now_ms));
-        let rescheduled = self
-            .rescheduled
-            .postponed_slots(now_ms)
-            .filter_map(|slot| self.rescheduled.rescheduled_due_ms(slot));
+        self.postponed_runs_ms(now_ms).chain(next_slot).min()
+    }
 
-        rescheduled.chain(next_slot).min()
+    /// The times after `now_ms` to which an operator has moved jobs.
+    pub fn postponed_runs_ms(&self, now_ms: u64) -> impl Iterator<Item = u64> {
+        let slots = self.rescheduled.postponed_slots(now_ms);
+        slots.filter_map(|slot| self.rescheduled.rescheduled_due_ms(slot))
     }
 
     /// Whether it has a next slot.

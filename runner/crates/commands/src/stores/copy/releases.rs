@@ -153,7 +153,7 @@ async fn write_list(
     }
 
     // The copy may have brought the promotion of a candidate.
-    let has_promoted = all.release_promoted(now_ms);
+    let has_promoted = all.release_promoted("canary", now_ms);
     if !has_promoted && new.is_none() {
         return Ok(ReleaseListWriteOutcome::Done);
     }
