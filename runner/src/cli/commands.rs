@@ -142,7 +142,8 @@ pub(super) enum CliCommand {
     Api(ApiRequestArgs),
     /// Print a link to the dashboard
     ///
-    /// The command also serves the dashboard, unless a runner on this machine does.
+    /// The command also serves the dashboard, unless a runner on this machine does. It then listens on a free port of
+    /// localhost, or at the address in the flag --http. It ignores the `http` setting, whose port is for a runner.
     Dashboard,
     /// Report late jobs, new dead letters and missing runners, without running jobs
     Watch,

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use hourhand_harness::api::{ApiClient, runner_with_api};
 use hourhand_harness::browser::{ENTER, HeadlessBrowser, axe};
+use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::test_store::{StoreKind, TestStore};
@@ -336,10 +337,36 @@ fn each_button_performs_its_action() {
     );
 
     jobs_are_filtered(&browser, &api);
+    a_schedule_runs_once_for_a_double_click(&browser, &api);
     browser.click(".who");
     browser.press("Sign out");
     browser.shows("h1", "Sign in");
     browser.open("/jobs");
+    browser.shows("h1", "Sign in");
+}
+
+fn a_schedule_runs_once_for_a_double_click(browser: &HeadlessBrowser, api: &ApiClient) {
+    let schedule = json!({"name": "billing", "cron": yearly(), "kind": "bill"});
+    assert_eq!(api.post("/v1/schedules", &schedule.to_string()).status, 200);
+
+    browser.open("/schedule?name=billing");
+    browser.press_and_load("Run now");
+    browser.shows("h1", "bill");
+    assert_eq!(api.get("/v1/queues/bill").json()["ready"], 1);
+}
+
+#[test]
+fn an_open_page_ends_when_another_tab_signs_out() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    here.ok(&["enqueue", "mail"]);
+    let (_runner, api) = runner_with_api(&here, &[]);
+    let Some(browser) = HeadlessBrowser::start(&api) else {
+        return;
+    };
+
+    browser.shows("#live-word", "Live");
+    browser.run("fetch('./sign-out', { method: 'POST' })", &[]);
     browser.shows("h1", "Sign in");
 }
 
@@ -357,9 +384,9 @@ fn queues_are_paused_and_resumed(browser: &HeadlessBrowser, api: &ApiClient) {
             .any(|queue| queue["queue"] == "mail" && queue["paused"] == true)
     };
     browser.open("/");
-    browser.press("Pause mail");
+    browser.press_and_load("Pause mail");
     browser.wait_until("the queue is paused", is_paused);
-    browser.press("Resume mail");
+    browser.press_and_load("Resume mail");
     browser.wait_until("the queue is resumed", || !is_paused());
 }
 
@@ -396,8 +423,13 @@ fn jobs_are_changed_one_by_one(browser: &HeadlessBrowser, api: &ApiClient, ids: 
     assert_eq!(state(api, ends), "cancelled");
     browser.press_and_load("Delete");
     assert_eq!(
-        (browser.text("h1").as_str(), &*state(api, ends)),
-        ("The job is deleted", "gone")
+        (
+            browser
+                .text(".said")
+                .starts_with(&format!("{ends} deleted")),
+            &*state(api, ends)
+        ),
+        (true, "gone")
     );
 
     reaches(api, fails, "dead");

@@ -188,6 +188,7 @@ fn a_button_of_a_schedule_spares_a_schedule_that_changed(on: StoreKind) {
         ["pause", "resume"].map(|action| press(&page, action)),
         [303; 2]
     );
+    let page = browser.get("/schedules").text;
     here.ok(&["cron", "add", "yearly", yearly(), "payroll"]);
     assert_eq!(
         ["remove", "pause", "trigger"].map(|action| press(&page, action)),

@@ -59,7 +59,21 @@ impl Browser {
         }
     }
 
-    fn send(&self, method: &str, path: &str, body: Option<&str>) -> ApiResponse {
+    /// This browser at another runner, as a load balancer presents it.
+    pub(super) fn at(&self, other: &ApiClient) -> Self {
+        let port_of = |api: &ApiClient| api.address.rsplit(':').next().unwrap().to_owned();
+        Self {
+            cookie: self
+                .cookie
+                .replacen(&port_of(&self.api), &port_of(other), 1),
+            api: ApiClient {
+                token: None,
+                ..other.clone()
+            },
+        }
+    }
+
+    pub(super) fn send(&self, method: &str, path: &str, body: Option<&str>) -> ApiResponse {
         let headers = [
             ("Cookie", self.cookie.as_str()),
             ("Accept", "text/html"),
@@ -126,7 +140,14 @@ impl Browser {
                 );
             }
         }
-        self.send("POST", path, Some(&format!("{}&{fields}", form.finish())))
+        let answer = self.send("POST", path, Some(&format!("{}&{fields}", form.finish())));
+
+        // The result of some actions is on the next page.
+        let mut lines = answer.head.lines();
+        match lines.find_map(|line| line.strip_prefix("location: .")) {
+            Some(next) if next.contains("done=") => self.get(next),
+            _ => answer,
+        }
     }
 }
 
@@ -525,7 +546,7 @@ fn jobs_are_changed_by_forms(on: StoreKind) {
             .submit_from(&page, path, "action=edit&payload=new", &[])
             .status
     });
-    assert_eq!(presses, [303, 409], "a second press runs it no second time");
+    assert_eq!(presses, [303, 303], "a second press runs it no second time");
     let again = here.job_in("a", "completed");
     assert_eq!(
         (&again["result"], &again["meta"]),
@@ -542,7 +563,7 @@ fn jobs_are_changed_by_forms(on: StoreKind) {
     );
     let deleted = browser.submit("/job?queue=echo&id=c", "action=delete");
     assert!(
-        deleted.status == 200 && deleted.text.contains("The job is deleted"),
+        deleted.status == 200 && deleted.text.contains("c deleted"),
         "{deleted:?}"
     );
     assert!(here.all_jobs(&[]).iter().all(|job| job["id"] != json!("c")));

@@ -308,7 +308,7 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
     for forged in [
         format!("{text}:"),
         format!("{text}:{mark}"),
-        format!("ada:9999999999:{mark}:{signature}"),
+        format!("ada:9999999999000:{mark}:{signature}"),
     ] {
         site.cookie.replace(format!("hourhand={forged}"));
         assert_eq!(site.statuses(), [401; 2], "{forged}");
@@ -362,6 +362,7 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
     eventually("the sign-in ends at both", || {
         (site.statuses() == [401; 2]).then_some(())
     });
+    let copy = site.cookie.borrow().clone();
     let out = site.send(
         format!("{ROOT}sign-out").parse().expect("an address"),
         Some(""),
@@ -370,4 +371,6 @@ fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
         (out.url.path(), &*site.cookie.take()),
         ("/ops/hourhand/sign-in", "hourhand=")
     );
+    site.cookie.replace(copy);
+    assert_eq!(site.statuses(), [401; 2]);
 }

@@ -1,7 +1,7 @@
 //! The buttons of the page of handlers: who may press them, and that they act only on what the page showed.
 
 use super::dashboard::Browser;
-use hourhand_harness::api::api_of;
+use hourhand_harness::api::{api_of, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually;
@@ -105,9 +105,10 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
         ],
         [409; 2]
     );
+    // Both answers lead to the result of one rollback.
     assert_eq!(
-        [0; 2].map(|_| press(&deployer, &promoted, "rollback") == 303),
-        [true, false]
+        [0; 2].map(|_| press(&deployer, &promoted, "rollback")),
+        [303; 2]
     );
     let releases = local.get("/v1/releases").json();
     let [now, .., first] = &releases["items"].as_array().expect("releases")[..] else {
@@ -118,6 +119,7 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
         (&4.into(), &"http:ci".into()),
         "{releases:#}"
     );
+    assert_eq!(releases["items"][1]["by"], "http:ci", "the promotion");
     assert_eq!(now["modules"][0]["version"], first["modules"][0]["version"]);
     assert!(releases["pending"].is_null(), "{releases:#}");
 
@@ -132,4 +134,30 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
         303
     );
     page_with(&admin, "Release 6 is the rollback");
+}
+
+#[test]
+fn each_file_that_does_not_serve_is_listed_and_a_broken_update_marks_its_row() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["echo", "nap"]);
+    let (_runner, api) = runner_with_api(&here, &[]);
+    let browser = Browser::sign_in(&api);
+    here.ok(&["enqueue", "echo", "--wait"]);
+
+    here.manifest("echo", "timeout = 'soon'");
+    here.install_backdated("nap.next.wasm", "no module");
+    let page = eventually("both files are listed", || {
+        let page = browser.get("/handlers").text;
+        (page.contains("serves in its place") && page.contains("<b>nap.next.wasm</b>"))
+            .then_some(page)
+    });
+
+    let is_marked = |kind| {
+        let (_, row) = page.split_once(&format!("id=\"handler-{kind}\"")).unwrap();
+        row.split("</tr>")
+            .next()
+            .unwrap()
+            .contains("an update doesn’t load")
+    };
+    assert_eq!(["echo", "nap"].map(is_marked), [true, false], "{page}");
 }

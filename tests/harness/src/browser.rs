@@ -23,6 +23,13 @@ const BY_LABEL: &str = "
     const parts = Array.from(document.querySelectorAll('button, a, summary, label'));
     return parts.find((part) => part.checkVisibility({ visibilityProperty: true }) && name(part) === arguments[0]) || null;";
 
+/// Sends the next form a second time, just before the browser does.
+const SEND_TWICE: &str = "
+    document.addEventListener('submit', ({ target: form, submitter }) => {
+        const body = new URLSearchParams(new FormData(form, submitter));
+        if (body.has('form')) fetch(form.getAttribute('action'), { method: 'POST', body, redirect: 'manual', keepalive: true });
+    }, { once: true });";
+
 /// A browser with one page. It ends when it is dropped.
 pub struct HeadlessBrowser {
     process: Child,
@@ -204,13 +211,32 @@ impl HeadlessBrowser {
     }
 
     /// Clicks a button that leads to another page, and waits until that page has loaded.
+    ///
+    /// A form that changes something is sent twice, as by a double click, and the page after it is reloaded.
     #[track_caller]
     pub fn press_and_load(&self, label: &str) {
+        self.run(SEND_TWICE, &[]);
+        self.load_by(label, || self.press(label));
+
+        let script = "return performance.getEntriesByType('navigation')[0].redirectCount > 0";
+        if self.run(script, &[]) == true {
+            self.load_by("a reload", || {
+                drop(self.call(
+                    "POST",
+                    &format!("/session/{}/refresh", self.session),
+                    &json!({}),
+                ))
+            });
+        }
+    }
+
+    #[track_caller]
+    fn load_by(&self, cause: &str, navigate: impl FnOnce()) {
         self.run("window.isOld = true", &[]);
-        self.press(label);
+        navigate();
 
         let script = "return !window.isOld && document.readyState === 'complete'";
-        self.wait_until(&format!("{label:?} leads to a page"), || {
+        self.wait_until(&format!("{cause:?} leads to a page"), || {
             self.try_run(script, &[]) == true
         });
     }

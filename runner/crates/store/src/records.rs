@@ -2,6 +2,7 @@
 
 pub mod aliases;
 pub mod canaries;
+pub mod expiring;
 pub mod journals;
 pub mod minutes;
 pub mod own;

@@ -14,6 +14,7 @@ use crate::api::ApiState;
 mod address;
 mod assets;
 mod form;
+mod once;
 mod overview_snapshot;
 mod pages;
 mod parts;

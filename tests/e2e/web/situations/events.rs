@@ -11,6 +11,7 @@ use super::scene::Scene;
 use super::table::{Alert, Phase, Step, problem, table};
 use super::views::{alerts_are_open, messages, of_json, shows, wanted};
 use super::{LONG, NO_ALERTS, all_show, answer, four_show, of_phase, watch};
+use crate::web::dashboard::Browser;
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::mock_http::MockHttpServer;
@@ -73,6 +74,15 @@ fn five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues(on: S
         posts.join().unwrap()
     });
     assert_eq!(latest(here, "runner_lost")["name"], "crashes");
+    let browser = Browser::sign_in(&api);
+    assert!(browser.get("/events").text.contains("runner?name=crashes"));
+    let is_lost = |name| {
+        browser
+            .get(&format!("/runner?name={name}"))
+            .text
+            .contains("<b>Lost ")
+    };
+    assert_eq!(["crashes", "leaves"].map(is_lost), [true, false]);
     assert_eq!(latest(here, "schedule_skipped")["count"], 1);
     let event = eventually_within("all refusals are counted", LONG, || {
         Some(latest(here, "enqueues_refused")).filter(|event| event["count"] == refused)

@@ -55,10 +55,14 @@ pub enum InternalStateBucket {
     Links,
     /// See [`KindAliasesKey`].
     Aliases,
+    /// See [`SignOutKey`].
+    SignOuts,
+    /// See [`SentFormKey`].
+    Forms,
 }
 
 impl InternalStateBucket {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 12] = [
         Self::ReleasePieces,
         Self::ReleaseCatalog,
         Self::Charts,
@@ -69,6 +73,8 @@ impl InternalStateBucket {
         Self::Steps,
         Self::Links,
         Self::Aliases,
+        Self::SignOuts,
+        Self::Forms,
     ];
 
     fn name_and_purpose(self) -> (&'static str, &'static str) {
@@ -86,6 +92,8 @@ impl InternalStateBucket {
             ),
             Self::Links => ("hourhand.links", "sign-in links"),
             Self::Aliases => ("hourhand.aliases", "the aliases of renamed kinds"),
+            Self::SignOuts => ("hourhand.signouts", "ended sessions of the dashboard"),
+            Self::Forms => ("hourhand.forms", "sent forms of the dashboard"),
         }
     }
 
@@ -112,11 +120,11 @@ impl InternalStateBucket {
     /// Whether a store copy includes the bucket, like the state of handlers.
     ///
     /// Outbox markers and results must follow the jobs, or all rows would be sent again, and so must
-    /// the aliases under which jobs are stored. Release files are copied separately, as the releases need them. All other buckets stay behind.
+    /// the aliases under which jobs are stored. Sign-outs follow the tokens. Release files are copied separately, as the releases need them. All other buckets stay behind.
     pub fn is_copied(self) -> bool {
         matches!(
             self,
-            Self::OutboxMarks | Self::OutboxResults | Self::Steps | Self::Aliases
+            Self::OutboxMarks | Self::OutboxResults | Self::Steps | Self::Aliases | Self::SignOuts
         )
     }
 }
@@ -168,6 +176,14 @@ pub struct FleetEventKey<'a>(pub &'a str);
 /// An unused link to the dashboard, by the hash of its code.
 #[derive(Debug)]
 pub struct SignInLinkKey<'a>(pub &'a str);
+
+/// A session of the dashboard that was ended before its cookie expires, by a hash of the session.
+#[derive(Debug, Clone, Copy)]
+pub struct SignOutKey<'a>(pub &'a str);
+
+/// A form that a browser has sent lately, by a hash of the request.
+#[derive(Debug, Clone, Copy)]
+pub struct SentFormKey<'a>(pub &'a str);
 
 /// The [aliases](super::aliases) of all renamed kinds.
 #[derive(Debug)]
@@ -256,6 +272,22 @@ impl InternalRecordKey for SignInLinkKey<'_> {
     }
 }
 
+impl InternalRecordKey for SignOutKey<'_> {
+    const BUCKET: InternalStateBucket = InternalStateBucket::SignOuts;
+
+    fn text(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
+impl InternalRecordKey for SentFormKey<'_> {
+    const BUCKET: InternalStateBucket = InternalStateBucket::Forms;
+
+    fn text(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
 impl InternalRecordKey for KindAliasesKey {
     const BUCKET: InternalStateBucket = InternalStateBucket::Aliases;
 
@@ -264,7 +296,7 @@ impl InternalRecordKey for KindAliasesKey {
     }
 }
 
-fn full_key<K: InternalRecordKey>(key: &K) -> String {
+pub(super) fn full_key<K: InternalRecordKey>(key: &K) -> String {
     K::PREFIX.to_owned() + &key.text()
 }
 

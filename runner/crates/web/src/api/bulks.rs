@@ -56,11 +56,7 @@ impl BulkRequest {
         params: &QueryParams,
         cutoff: BulkCutoff,
     ) -> Result<Self, ApiError> {
-        let role = match action {
-            BulkAction::Retry | BulkAction::Delete => TokenRole::Admin,
-            BulkAction::RunNow | BulkAction::Cancel => TokenRole::Cancel,
-        };
-        caller.check_role(role)?;
+        caller.check_role(required_role(action))?;
         caller.check_role(TokenRole::Read)?;
         check_filter(caller, &filter.query, &filter.search)?;
 
@@ -83,6 +79,14 @@ impl BulkRequest {
             confirmed_jobs: 0,
             matched_at_cutoff: Box::new(move |view| selection.matched_at_cutoff(view)),
         })
+    }
+}
+
+/// The role that may apply an action to jobs.
+pub(crate) fn required_role(action: BulkAction) -> TokenRole {
+    match action {
+        BulkAction::Retry | BulkAction::Delete => TokenRole::Admin,
+        BulkAction::RunNow | BulkAction::Cancel => TokenRole::Cancel,
     }
 }
 
@@ -122,6 +126,10 @@ impl BulkOperation {
 
     pub(crate) async fn wait_for_end(&self) {
         _ = self.outcome.subscribe().wait_for(Option::is_some).await;
+    }
+
+    pub(crate) fn may_be_stopped_by(&self, caller: &ApiCaller) -> bool {
+        caller.has_role(TokenRole::Admin) || caller.is_same_token(&self.started_by)
     }
 
     /// Stops the operation after its current step.

@@ -14,7 +14,7 @@ const FIELDS_MAX: usize = 2_000;
 const FIELD_BYTES_MAX: usize = 4 << 10;
 
 /// The fields that a browser has sent.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct SubmittedForm(Vec<(String, String)>);
 
 impl SubmittedForm {
@@ -101,6 +101,12 @@ impl ShownItemFingerprint {
     /// A job on its own page.
     pub(super) fn for_job_page(view: &JobView) -> Self {
         Self::new(&(Self::for_list_row(view).0, &view.job.payload))
+    }
+
+    /// A job whose payload is edited. Its attempts in the meantime don't matter.
+    pub(super) fn for_payload(view: &JobView) -> Self {
+        let job = &view.job;
+        Self::new(&(&job.queue, &job.id, job.enqueued_ms, &job.payload))
     }
 
     pub(super) fn hidden_input(&self) -> Html {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use hourhand_admin::json::stats_out::urgency_sort_key;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_fleet::liveness::serving_runners;
 use hourhand_monitor::verdict::FleetHealthVerdict;
 use hourhand_store::operate::counts::DueJobsByMinute;
 use hourhand_store::records::minutes::OTHERS;
@@ -37,21 +36,6 @@ pub(super) struct OverviewSnapshot {
 pub(super) struct QueueRates {
     pub(super) completed: u64,
     pub(super) failed: u64,
-}
-
-/// The names of live runners by the module that they can't load, and its error. Runners often share
-/// their modules.
-pub(super) fn broken_modules(snapshot: &StoreStatsSnapshot) -> BTreeMap<(&str, &str), Vec<&str>> {
-    let mut broken: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
-    for info in serving_runners(&snapshot.sessions, snapshot.counts.now_ms) {
-        for module in &info.broken {
-            broken
-                .entry((&module.kind, &module.error))
-                .or_default()
-                .push(&info.name);
-        }
-    }
-    broken
 }
 
 /// A snapshot from which rates are measured.

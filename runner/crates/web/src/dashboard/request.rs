@@ -3,19 +3,26 @@
 use std::sync::Arc;
 
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::capped;
 use hourhand_store::JobRef;
 use http::Uri;
 use maud::{Html, html};
 
 use super::DashboardState;
-use super::address::redirect_to_another_runner;
+use super::address::{parameter, redirect_to, redirect_to_another_runner};
 use super::form::{ShownItemFingerprint, SubmittedForm};
 use super::parts::badges::NavigationBadges;
+use super::parts::text::link;
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
 use crate::api::{ApiError, StoreWithCaches};
+
+/// The parameter with the result of an action. It is signed, so that no link can put words on a page.
+pub(super) const NOTICE_PARAM: &str = "done";
+/// Escaped, a notice must fit the limits of proxies.
+const NOTICE_BYTES_MAX: usize = 800;
 
 /// A request from a browser that is signed in.
 pub(super) struct DashboardRequest {
@@ -30,7 +37,27 @@ pub(super) struct DashboardRequest {
 impl DashboardRequest {
     /// The hidden input with the CSRF token, for every form that changes something.
     pub(super) fn csrf_input(&self) -> Html {
-        html! { input type="hidden" name="form" value=(self.session.csrf_token); }
+        html! { input type="hidden" name="form" value=(self.session.form_key); }
+    }
+
+    /// The answer to an action: a redirect to the page with this path and query, which then shows the notice.
+    pub(super) fn redirect_with_notice(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+        notice: &str,
+    ) -> BufferedHttpResponse {
+        let notice = capped(notice.to_owned(), NOTICE_BYTES_MAX);
+        let signed = self.session.sign(NOTICE_PARAM, &notice);
+        redirect_to(&link(path, &[query, &[(NOTICE_PARAM, &signed)]].concat()))
+    }
+
+    /// The result of the action that has led to this page.
+    pub(super) fn notice(&self) -> Option<String> {
+        let signed = parameter(&self.uri, NOTICE_PARAM)?;
+        self.session
+            .verify(NOTICE_PARAM, &signed)
+            .map(str::to_owned)
     }
 
     pub(super) fn caller(&self) -> &ApiCaller {
@@ -50,6 +77,11 @@ impl DashboardRequest {
     /// Whether the buttons that change something are shown.
     pub(super) fn may_change(&self) -> bool {
         self.caller().has_role(TokenRole::Admin)
+    }
+
+    /// Whether the buttons that cancel or reschedule jobs are shown.
+    pub(super) fn may_cancel(&self) -> bool {
+        self.caller().has_role(TokenRole::Cancel)
     }
 
     /// For a request about something that another runner has in its memory. `None` when the load

@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::map_response;
 use axum::routing::{get, post};
-use hourhand_admin::operate::actions;
 use http::header::ACCEPT;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
@@ -23,9 +22,9 @@ use super::pages::{
 };
 use super::parts::badges::NavigationBadges;
 use super::parts::layout;
-use super::request::DashboardRequest;
+use super::request::{DashboardRequest, NOTICE_PARAM};
 use super::security_headers::with_security_headers;
-use super::{DashboardState, assets};
+use super::{DashboardState, assets, once};
 use crate::api::access::tokens::TokenRole;
 use crate::api::body::{discard_body, read_body};
 use crate::api::call::{BufferedHttpResponse, authorize};
@@ -33,7 +32,8 @@ use crate::api::query::QueryParams;
 use crate::api::routes::AccessRequirement;
 use crate::api::{ApiError, REQUEST_TIMEOUT};
 
-type PageFuture = Pin<Box<dyn Future<Output = Result<BufferedHttpResponse, ApiError>> + Send>>;
+pub(super) type PageFuture =
+    Pin<Box<dyn Future<Output = Result<BufferedHttpResponse, ApiError>> + Send>>;
 
 /// A page's path and parameters, with its functions for GET and POST.
 struct DashboardRoute {
@@ -207,13 +207,18 @@ async fn check_and_run_page(
         badges,
     };
 
+    // The form of a job always has its payload, which matters only to these buttons.
+    let is_edit = matches!(request.field("action"), Some("save" | "edit"));
+    let typed_payload = request
+        .field("payload")
+        .filter(|payload| payload.len() <= job::EDITABLE_BYTES_MAX)
+        .filter(|_| is_edit)
+        .map(str::to_owned);
+
     let answered = match page.submit {
-        Some(act) if is_post => match viewer.check_csrf_token(request.field("form")) {
-            Ok(()) => {
-                actions::run_and_record(&*api.store()?.store, &caller.operator_name(), act(request))
-                    .await
-            }
-            Err(error) => Err(error),
+        Some(action) if is_post => match viewer.check_form_key(request.field("form")) {
+            Ok(()) => once::submit(request, action).await,
+            Err(error) => return Ok(layout::error_page(page.path, Some(&caller), &error)),
         },
         _ => (page.show)(request).await,
     };
@@ -221,7 +226,12 @@ async fn check_and_run_page(
         Ok(answer) => answer.into_response(&api, Some(permit)),
         Err(error) => {
             let error = error.redacted_if_bound(caller.is_bound());
-            Ok(layout::error_page(page.path, Some(&caller), &error))
+            Ok(layout::error_page_with_payload(
+                page.path,
+                Some(&caller),
+                &error,
+                typed_payload.as_deref(),
+            ))
         }
     }
 }
@@ -231,6 +241,8 @@ impl DashboardRoute {
         match self.path {
             // The role deploy decides which versions serve. Each button there has its own check.
             "/handlers" => AccessRequirement::AdminOrDeploy,
+            // So has each button for jobs.
+            "/job" | "/jobs" | "/retries" => AccessRequirement::Role(TokenRole::Cancel),
             "/new-job" => AccessRequirement::Role(TokenRole::Enqueue),
             _ => AccessRequirement::Role(TokenRole::Admin),
         }
@@ -239,7 +251,7 @@ impl DashboardRoute {
     /// Parses the URL's parameters. Drops empty ones, because an empty filter field means all.
     fn parse_query(&self, uri: &Uri) -> Result<QueryParams, ApiError> {
         let params = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
-            .filter(|(name, value)| !value.is_empty() && name != HOP_PARAM);
+            .filter(|(name, value)| !value.is_empty() && name != HOP_PARAM && name != NOTICE_PARAM);
         let text = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(params)
             .finish();

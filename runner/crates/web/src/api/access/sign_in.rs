@@ -15,6 +15,7 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::hex;
 use hourhand_store::Store;
+use hourhand_store::checks::random_text;
 use http::header::{COOKIE, HOST};
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
@@ -30,9 +31,15 @@ use super::tokens::{
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::{ApiError, ApiState};
 
+mod sign_out;
 mod stored;
 
 const LINK_LIFETIME: Duration = Duration::from_secs(5 * 60);
+/// Characters that distinguish one loaded page from another.
+const NONCE_LEN: usize = 20;
+/// The length of a session's signatures.
+const SIGNATURE_BYTES: usize = 16;
+const ENDED: &str = "the sign-in of this browser has ended";
 /// The error for a cookie whose signature this runner can't verify.
 const UNVERIFIABLE_COOKIE: &str = "the sign-in of this browser has ended, or holds for another runner. Behind a load balancer, use a \
                      new token from `hourhand token add`";
@@ -59,8 +66,12 @@ struct InMemorySignInLink {
 #[derive(Debug, Clone)]
 pub(crate) struct BrowserSession {
     pub(crate) caller: ApiCaller,
-    /// Every form of this browser must send this value back.
-    pub(crate) csrf_token: String,
+    /// A hash of its cookie. Only this browser has the cookie, and no page can read it.
+    secret: String,
+    /// When the cookie expires, in milliseconds since 1970.
+    until_ms: u64,
+    /// Every form must send this value back. It proves the session, and differs for each loaded page.
+    pub(crate) form_key: String,
 }
 
 /// A link to the dashboard.
@@ -245,8 +256,8 @@ impl ApiState {
         let backend = self.store()?;
 
         let (text, signature) = cookie.rsplit_once(':').unwrap_or_default();
-        let Some((name, secret_hash)) = parse_unexpired_cookie(text) else {
-            return Err(refused("the sign-in of this browser has ended"));
+        let Some((name, until_ms, secret_hash)) = parse_unexpired_cookie(text) else {
+            return Err(refused(ENDED));
         };
 
         let is_signed_by_machine = self
@@ -268,9 +279,17 @@ impl ApiState {
             return Err(refused(UNVERIFIABLE_COOKIE));
         }
 
-        // Only this browser has the cookie, and no page can read it.
-        let csrf_token = hex::encode(Sha256::digest(format!("form:{cookie}")));
-        Ok(BrowserSession { caller, csrf_token })
+        let secret = hex::encode(Sha256::digest(cookie));
+        let session = BrowserSession {
+            caller,
+            form_key: sign_for_session(&secret, "form", &random_text(NONCE_LEN)?),
+            secret,
+            until_ms,
+        };
+        if session.has_signed_out(&backend).await? {
+            return Err(refused(ENDED));
+        }
+        Ok(session)
     }
 
     /// This machine's signature of a cookie; `None` without a token of this machine's user.
@@ -305,29 +324,50 @@ impl ApiState {
 impl BrowserSession {
     /// # Errors
     /// When a form does not come from a page that this browser got from here.
-    pub(crate) fn check_csrf_token(&self, sent: Option<&str>) -> Result<(), ApiError> {
-        if sent.is_some_and(|sent| constant_time_eq(sent, &self.csrf_token)) {
-            return Ok(());
+    pub(crate) fn check_form_key(&self, sent: Option<&str>) -> Result<(), ApiError> {
+        match sent.and_then(|sent| self.verify("form", sent)) {
+            Some(_) => Ok(()),
+            None => Err(ApiError::forbidden(
+                "this page is too old, or comes from another site: load it again",
+            )),
         }
-        Err(ApiError::forbidden(
-            "this page is too old, or comes from another site: load it again",
-        ))
+    }
+
+    /// A text with a signature that holds only for this session and purpose.
+    pub(crate) fn sign(&self, purpose: &str, text: &str) -> String {
+        sign_for_session(&self.secret, purpose, text)
+    }
+
+    /// The text that [`sign`](Self::sign) has signed; `None` for any other.
+    pub(crate) fn verify<'a>(&self, purpose: &str, signed: &'a str) -> Option<&'a str> {
+        let (_signature, text) = signed.split_once('.')?;
+        constant_time_eq(signed, &self.sign(purpose, text)).then_some(text)
     }
 }
 
-/// The token's name and secret hash in the signed part of a cookie, unless the cookie has expired.
-fn parse_unexpired_cookie(text: &str) -> Option<(&str, &str)> {
-    let (rest, secret_hash) = text.rsplit_once(':')?;
-    let (name, until_s) = rest.rsplit_once(':')?;
-    let until_s: u64 = until_s.parse().ok()?;
+fn sign_for_session(secret: &str, purpose: &str, text: &str) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    let signature = hmac::sign(&key, format!("{purpose}:{text}").as_bytes());
+    format!(
+        "{}.{text}",
+        hex::encode(&signature.as_ref()[..SIGNATURE_BYTES])
+    )
+}
 
-    (until_s > wall_ms() / 1_000).then_some((name, secret_hash))
+/// The token's name, the expiry and the secret hash in the signed part of a cookie, unless the cookie has expired.
+fn parse_unexpired_cookie(text: &str) -> Option<(&str, u64, &str)> {
+    let (rest, secret_hash) = text.rsplit_once(':')?;
+    let (name, until_ms) = rest.rsplit_once(':')?;
+    let until_ms: u64 = until_ms.parse().ok()?;
+
+    (until_ms > wall_ms()).then_some((name, until_ms, secret_hash))
 }
 
 /// A cookie with the signature that `sign` makes.
 fn signed_cookie(caller: &ApiCaller, sign: impl Fn(&str) -> Option<String>) -> Option<String> {
-    let until_s = wall_ms() / 1_000 + SESSION_LIFETIME.as_secs();
-    let text = format!("{}:{until_s}:{}", caller.name, caller.secret_hash);
+    // The milliseconds also tell apart the sessions of one token.
+    let until_ms = wall_ms() + SESSION_LIFETIME.as_millis() as u64;
+    let text = format!("{}:{until_ms}:{}", caller.name, caller.secret_hash);
     Some(format!("{text}:{}", sign(&text)?))
 }
 

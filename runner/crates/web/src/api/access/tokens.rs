@@ -268,7 +268,7 @@ impl TokenAuthenticator {
 }
 
 /// The name and the secret of the token of a request.
-pub(super) fn parse_bearer_token(headers: &HeaderMap) -> Result<(&str, &str), ApiError> {
+pub(crate) fn parse_bearer_token(headers: &HeaderMap) -> Result<(&str, &str), ApiError> {
     let header = headers
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok());

@@ -43,6 +43,7 @@ impl JobFilter {
         }
 
         let search = JobSearchFilter {
+            meta: Vec::from_iter(params.text("meta").map(parse_meta).transpose()?),
             error_group: group,
             retrying,
             runner: params.parsed("runner")?,
@@ -82,6 +83,7 @@ impl JobFilter {
             ("group", "error like"),
             ("runner", "runner"),
             ("failed_on", "failed on"),
+            ("meta", "metadata"),
             ("q", "text"),
         ] {
             if let Some(value) = params.text(name) {
@@ -89,5 +91,14 @@ impl JobFilter {
             }
         }
         text
+    }
+}
+
+fn parse_meta(text: &str) -> Result<(String, String), ApiError> {
+    match text.split_once('=') {
+        Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
+        None => Err(ApiError::bad_request(format!(
+            "meta: expected KEY=VALUE, got {text:?}"
+        ))),
     }
 }

@@ -60,8 +60,7 @@ function replace(old, now) {
  */
 function update(old, now) {
   if (old instanceof HTMLDetailsElement && now instanceof HTMLDetailsElement) now.open = old.open;
-  // What a form has answered is not on the page that is loaded again.
-  if (old.isEqualNode(now) || old.hasAttribute("data-keep")) return;
+  if (old.isEqualNode(now)) return;
   // A form stays whole: it says which state of the job its viewer has seen.
   if (old instanceof HTMLFormElement && inUse(old)) {
     leftOut = true;
@@ -170,6 +169,7 @@ function connect() {
     say("Live:");
     receive(message.data);
   };
+  source.addEventListener("signed-out", () => location.reload());
   source.onerror = () => say("Not live: last updated");
 }
 
@@ -182,6 +182,7 @@ async function fetchAgain() {
       const address = new URL(location.href);
       address.searchParams.delete("hop");
       const answer = await fetch(address, { headers: { accept: "text/html" }, signal: AbortSignal.timeout(35_000) });
+      if (answer.status === 401) return location.reload();
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
       const now = page.querySelector("#main"), old = document.querySelector("#main");
       refusal = answer.ok ? null : page.querySelector("#main > .plain");
@@ -198,6 +199,7 @@ async function fetchAgain() {
         leftOut = false;
         update(old, now);
         prepare(old);
+        if (leftOut) say("Not live where you have selected or opened something. The rest as of");
         document.title = page.title;
         for (const badge of all(".badge", page)) document.getElementById(badge.id)?.replaceWith(badge);
         if (!page.body.dataset.reload && !leftOut) return say("As of"); // the job has ended
@@ -250,8 +252,12 @@ document.addEventListener("click", async (event) => {
 
 // --- "Select all", and the number of selected rows. ---
 
+let formKey = "";
+
 /** Shows what needs this script, and counts again. @param {ParentNode} root */
 function prepare(root) {
+  // The server recognises a double click by this key, so an update between the two clicks must not change it.
+  for (const key of /** @type {HTMLInputElement[]} */ (all("input[name=form]", root))) key.value = formKey ||= key.value;
   for (const part of /** @type {HTMLElement[]} */ (all("[data-copy][hidden], [data-all][hidden]", root))) part.hidden = false;
   for (const form of /** @type {HTMLFormElement[]} */ (all("form[data-pick]", root))) {
     const boxes = /** @type {HTMLInputElement[]} */ (all("tbody input[type=checkbox]", form));

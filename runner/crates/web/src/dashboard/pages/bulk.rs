@@ -51,6 +51,11 @@ pub(super) fn stop(
             .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, detail));
     };
 
+    if !bulk.may_be_stopped_by(request.caller()) {
+        return Err(ApiError::forbidden(
+            "only an admin may stop the change of another token",
+        ));
+    }
     bulk.stop();
     Ok(redirect_to(&progress_url(&bulk, path, query)))
 }
@@ -126,7 +131,7 @@ fn progress_section(request: &DashboardRequest, bulk: &BulkOperation, action: &s
         section.bulk id=(format!("bulk-{}", bulk.id)) {
             div.head {
                 h2 { (bulk.description) ": " (state) } " "
-                @if outcome.is_none() && request.may_change() {
+                @if outcome.is_none() && bulk.may_be_stopped_by(request.caller()) {
                     form method="post" action=(action) {
                         (request.csrf_input())
                         input type="hidden" name="bulk" value=(bulk.id);

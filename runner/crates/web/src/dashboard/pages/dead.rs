@@ -129,7 +129,7 @@ pub(crate) async fn show(mut request: DashboardRequest) -> Result<BufferedHttpRe
         @if let Some(reached_ms) = groups.stopped_at_ms {
             p {
                 "These are the newest " (format_count(groups.scanned)) ", back to "
-                (time(reached_ms, now_ms)) "."
+                (time(reached_ms, now_ms)) ". Older ones may add to these groups, or have other errors."
             }
         }
         @if !sorted.is_empty() {
@@ -296,20 +296,20 @@ fn group_row(
     let id = format!("ask-{index}");
 
     let is_count_exact = all.stopped_at_ms.is_none();
-    let how_many = match (stats.count, is_count_exact) {
-        (1, true) => "it".to_owned(),
-        (_, true) => format!("all {count}"),
-        (_, false) => "all".to_owned(),
+    let how_many = match stats.count {
+        1 => "it".to_owned(),
+        _ => format!("all {count}"),
     };
-    let jobs_url = link(
-        "/jobs",
-        &[
+    let jobs_url = |action| {
+        let filter = [
             ("state", "dead"),
             ("kind", kind.as_str()),
             ("queue", queue),
             ("group", error),
-        ],
-    );
+            ("all", action),
+        ];
+        link("/jobs", &filter)
+    };
     let (reason, pattern) = error.split_once(": ").unwrap_or(("", error));
     let holds = if example.held_keys.len() == 1 {
         "A dead letter holds "
@@ -319,7 +319,7 @@ fn group_row(
 
     html! {
         tr id=(format!("group-{kind}-{error}")) {
-            td.n.big { a href=(jobs_url) { (count) } }
+            td.n.big { a href=(jobs_url("")) { (count) @if !is_count_exact { "+" } } }
             th scope="row" { span.name { (kind) } }
             td.long {
                 @if reason.is_empty() {
@@ -338,7 +338,11 @@ fn group_row(
                 (truncated_link(&job_url("/job", &example.job), example.job.id.as_str()))
             }
             td.act {
-                @if request.may_change() {
+                @if request.may_change() && !is_count_exact {
+                    // That page counts the whole group before it asks.
+                    a.button.small href=(jobs_url("retry")) { "Retry all…" } " "
+                    a.button.small.bad href=(jobs_url("delete")) { "Delete all…" }
+                } @else if request.may_change() {
                     form method="post" action=(page_url(request)) {
                         (request.csrf_input())
                         input type="hidden" name="kind" value=(kind);
@@ -346,7 +350,7 @@ fn group_row(
                         input type="hidden" name="group" value=(error);
                         input type="hidden" name="until" value=(all.until_ms);
                         input type="hidden" name="last" value=(stats.last_ms);
-                        @if is_count_exact { input type="hidden" name="count" value=(stats.count); }
+                        input type="hidden" name="count" value=(stats.count);
                         button.small name="action" value="retry" { "Retry " (how_many) } " "
                         button.small.bad type="button" popovertarget=(id) {
                             "Delete " (how_many) "…"

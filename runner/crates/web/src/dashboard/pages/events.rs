@@ -13,7 +13,7 @@ use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::layout::PageLayout;
-use crate::dashboard::parts::text::{format_count_with_noun, link, time};
+use crate::dashboard::parts::text::{format_count_with_noun, link, time, with_code};
 use crate::dashboard::request::DashboardRequest;
 
 pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
@@ -98,7 +98,7 @@ fn alerts_section(verdict: &FleetHealthVerdict, snapshot: &StoreStatsSnapshot) -
                     li {
                         span {
                             @if alert.urgent { b.bad { "Urgent: " } }
-                            (event.text.trim_start_matches("fired: "))
+                            (with_code(event.text.trim_start_matches("fired: ")))
                         }
                         span.dim { "since " (time(event.last_ms, now_ms)) }
                     }
@@ -129,7 +129,11 @@ fn event_row(request: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) 
             td.when { (time(event.last_ms, now_ms)) }
             td.when.bad[event.needs_acknowledgement()] { b { (sort_label(event.sort)) } }
             td.long {
-                (event.text)
+                @match event.sort {
+                    FleetEventType::RunnerLost => a href=(link("/runner", &[("name", &event.name)])) { (event.text) },
+                    FleetEventType::Alert => (with_code(&event.text)),
+                    _ => (event.text),
+                }
                 @if event.count > 1 {
                     " "
                     span.dim {

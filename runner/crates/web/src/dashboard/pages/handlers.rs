@@ -1,7 +1,6 @@
 //! The page of handlers: each kind's versions, grants and attempts, and the modules that don't load.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use hourhand_admin::json::grants_out::summarize_grants;
 use hourhand_admin::operate::canaries::{self, CanaryOut};
@@ -12,13 +11,12 @@ use hourhand_fleet::report::{LiveRunner, live_runners};
 use hourhand_handlers::canary::CanaryState;
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_handlers::{HandlerFileStatus, HandlerStatus, HandlersSnapshot, ModuleOnCanaryTrial};
-use hourhand_store::store_view::{LastHourCounts, StoreStatsSnapshot};
-use hourhand_util::phrases::human_duration;
+use hourhand_store::store_view::LastHourCounts;
+use hourhand_util::document::format_duration_ms;
 use maud::{Html, html};
 
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
-use crate::dashboard::overview_snapshot::broken_modules;
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{
     format_count, format_count_with_noun, format_size, from_now, link,
@@ -26,6 +24,7 @@ use crate::dashboard::parts::text::{
 use crate::dashboard::request::DashboardRequest;
 
 mod releases;
+mod unloaded;
 mod versions;
 
 pub(crate) use versions::submit;
@@ -83,7 +82,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
         @for (release, runners) in &served {
             p { "Release " b { (release) } " serves on " (describe_runners(runners, live.len())) "." }
         }
-        @if let Some(listing) = listing.as_ref().filter(|_| !served.is_empty()) {
+        @if let Some(listing) = listing.as_ref().filter(|_| !served.is_empty() || live.is_empty()) {
             (versions::current_release_summary(&request, listing, now_ms))
         }
         @if !verdict.differences.is_empty() {
@@ -94,7 +93,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
                 }
             }
         }
-        (broken_modules_section(&snapshot, &live, local.as_deref()))
+        (unloaded::section(&live, local.as_deref()))
         @if !open.is_empty() || !idle.is_empty() {
             section #canaries {
                 h2 { "Canaries" }
@@ -135,45 +134,6 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
     };
 
     Ok(PageLayout::new("Handlers", "/handlers").render(&request, &content))
-}
-
-fn broken_modules_section(
-    snapshot: &StoreStatsSnapshot,
-    live: &[LiveRunner],
-    local: Option<&HandlersSnapshot>,
-) -> Html {
-    let broken = broken_modules(snapshot);
-    let serves = |runner: &str, kind: &str| {
-        live.iter().any(|other| {
-            other.info.name == runner
-                && other
-                    .info
-                    .kinds
-                    .iter()
-                    .any(|served| served.as_str() == kind)
-        })
-    };
-
-    html! {
-        @if !broken.is_empty() {
-            section #broken {
-                h2 { "Not loaded" }
-                ul.problems {
-                    @for ((kind, error), runners) in &broken {
-                        li {
-                            div {
-                                b { (kind) } " on " (runners.join(", "))
-                                @if runners.iter().all(|runner| serves(runner, kind)) {
-                                    ": another version serves this kind"
-                                }
-                                pre.box { (full_error(local, kind).map_or(*error, String::as_str)) }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
 }
 
 fn served_kinds_section(
@@ -224,6 +184,7 @@ fn served_kinds_section(
                 }
                 @if more > 0 { p.dim { "And " (more) " more." } }
                 p.dim.more {
+                    @if live.len() > 1 { "Limits and grants are those on the runner that serves this page. " }
                     @if releases.is_empty() {
                         "A version is the hash of the module, “+”, and the hash of its manifest. “+none” means no manifest."
                     } @else {
@@ -252,14 +213,6 @@ fn idle_candidates(live: &[LiveRunner], canaries: &[CanaryOut]) -> BTreeSet<(Str
 
 fn local_handlers(local: Option<&HandlersSnapshot>) -> impl Iterator<Item = &HandlerStatus> {
     local.into_iter().flat_map(|snapshot| snapshot.files.iter())
-}
-
-/// The whole error of a module of this runner: heartbeats have its first line.
-fn full_error<'a>(local: Option<&'a HandlersSnapshot>, kind: &str) -> Option<&'a String> {
-    local_handlers(local)
-        .find(|file| file.kind == kind && file.error.is_some())?
-        .error
-        .as_ref()
 }
 
 fn attempt_counts_by_kind(hour: &LastHourCounts) -> BTreeMap<&str, AttemptCountsByVersion<'_>> {
@@ -307,6 +260,11 @@ fn kind_row(
     let mut runners: Vec<&String> = runners_by_version.values().flatten().collect();
     runners.sort();
     let local = file.and_then(|file| Some((file.version.as_ref()?.full_name(), file.since_ms)));
+    let of_version = html! {
+        @if let Some((version, _)) = local.as_ref().filter(|_| runners_by_version.len() > 1) {
+            " " span.dim { "with " (releases::version_label(releases, kind, version)) }
+        }
+    };
     let is_pinned = |version: &str| {
         let mut versions = live
             .iter()
@@ -330,6 +288,7 @@ fn kind_row(
                         @if runners_by_version.len() > 1 { " on " (list_first_few(runners)) }
                     }
                 }
+                @if unloaded::has_refused_update(kind, live) { a.bad href="#broken" { "an update doesn’t load" } }
             }
             td data-label="last hour" {
                 @if let Some(attempts) = attempts {
@@ -340,7 +299,8 @@ fn kind_row(
                                 span.(if *failed > 0 { "bad" } else { "dim" }) {
                                     (format_count(*failed)) " failed"
                                 } " "
-                                @if attempts.len() > 1 || !runners_by_version.keys().any(|serving| serving.starts_with(version)) {
+                                @let is_serving = runners_by_version.keys().any(|serving| serving.starts_with(version));
+                                @if attempts.len() > 1 || !is_serving || releases::first_releases(releases, kind, version).len() > 1 {
                                     span.dim {
                                         "with " (releases::version_label(releases, kind, version))
                                     }
@@ -352,11 +312,12 @@ fn kind_row(
                     span.dim { "none" }
                 }
             }
-            td data-label="limits" { @if let Some(file) = file { (describe_limits(file)) } }
+            td data-label="limits" { @if let Some(file) = file { (describe_limits(file)) (of_version) } }
             td.long data-label="may reach" {
                 @if let Some(file) = file {
                     @let grants = summarize_grants(&file.grants);
                     @if grants.is_empty() { "nothing" } @else { (grants) }
+                    (of_version)
                 }
             }
             td data-label="on" { (describe_runners(&runners, live.len())) }
@@ -365,7 +326,7 @@ fn kind_row(
 }
 
 fn describe_limits(file: &HandlerStatus) -> String {
-    let timeout = human_duration(Duration::from_millis(file.limits.timeout_ms));
+    let timeout = format_duration_ms(file.limits.timeout_ms);
     let mut limits = vec![timeout, format_size(file.limits.memory_bytes)];
     limits.extend(file.concurrency.map(|max| format!("{max} at once")));
     limits.join(", ")

@@ -16,6 +16,7 @@ use http::header::CONTENT_DISPOSITION;
 use maud::{Html, html};
 
 use super::jobs::job_state_badge;
+use crate::api::access::tokens::TokenRole;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::jobs::{change_job_as, edit_job_as};
 use crate::api::routes::page::{check_job_visible, redact_job, redact_waits, redacted_steps};
@@ -25,7 +26,7 @@ use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::parts::content::{self, plain_text};
 use crate::dashboard::parts::fields::{self, Autofocus, FormError, FormFieldRenderer};
-use crate::dashboard::parts::layout::{PageLayout, notice_page};
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{
     format_micros, from_now, full_time, job_url, link, live_timestamp,
 };
@@ -36,10 +37,10 @@ pub(crate) const PARAMS: &[&str] = &["queue", "id", "payload", "result"];
 pub(crate) const DOWNLOAD_PARAMS: &[&str] = &["queue", "id", "view"];
 
 /// The longest payload that the page offers to edit, in bytes.
-const EDITABLE_BYTES_MAX: usize = 256 << 10;
+pub(crate) const EDITABLE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
-    render_job_page(&request, None, None).await
+    render_job_page(&request, None).await
 }
 
 /// The job that the query names, as it is stored.
@@ -53,10 +54,9 @@ async fn load_job(
     Ok((job_ref, view))
 }
 
-/// `notice` reports a finished action. `form_error` is that of a submitted due time.
+/// `form_error` is that of a submitted due time.
 async fn render_job_page(
     request: &DashboardRequest,
-    notice: Option<&str>,
     form_error: Option<FormError>,
 ) -> Result<BufferedHttpResponse, ApiError> {
     let backend = request.store()?;
@@ -107,10 +107,9 @@ async fn render_job_page(
                     }
                 }
             }
-            @if request.may_change() { (action_buttons(request, &job_ref, &view)) }
+            @if request.may_cancel() { (action_buttons(request, &job_ref, &view)) }
         }
-        @if request.may_change() && is_waiting { (due_form(request, &job_ref, &view, &fields)) }
-        @if let Some(notice) = notice { p.said role="status" { (notice) } }
+        @if request.may_cancel() && is_waiting { (due_form(request, &job_ref, &view, &fields)) }
         @if let Some(progress) = &view.progress {
             div.progress #progress {
                 progress value=(progress.percent) max="100" aria-label="Progress of the job" {}
@@ -200,7 +199,8 @@ fn action_buttons(request: &DashboardRequest, job_ref: &JobRef, view: &JobView) 
     };
     let is_waiting = matches!(view.state, JobState::Scheduled | JobState::Ready);
     // The payload of a batch's last job is the numbers of the batch.
-    let is_read_only = view.state == JobState::Running
+    let is_read_only = !request.may_change()
+        || view.state == JobState::Running
         || matches!(view.job.key(), Some(ConcurrencyKey::AfterBatch(_)));
     let payload = plain_text(&view.job.payload).filter(|text| !is_read_only && can_be_edited(text));
 
@@ -208,7 +208,8 @@ fn action_buttons(request: &DashboardRequest, job_ref: &JobRef, view: &JobView) 
         form.row method="post" action=(job_url("/job", job_ref)) {
             (request.csrf_input())
             (ShownItemFingerprint::for_job_page(view).hidden_input())
-            @if view.state.is_finished() {
+            @if is_waiting { (ShownItemFingerprint::for_payload(view).hidden_input()) }
+            @if view.state.is_finished() && request.may_change() {
                 button.main[view.state == JobState::Dead] name="action" value="retry" { (retry_label) }
             }
             @if view.state == JobState::Scheduled {
@@ -247,7 +248,7 @@ fn action_buttons(request: &DashboardRequest, job_ref: &JobRef, view: &JobView) 
                 }
             }
             @if !view.state.is_finished() { button name="action" value="cancel" { "Cancel" } }
-            @if view.state != JobState::Running {
+            @if view.state != JobState::Running && request.may_change() {
                 button.bad type="button" popovertarget="ask-delete" { "Delete…" }
                 @let text = html! {
                     p { "Its payload, result and logs are deleted too. This can’t be undone." }
@@ -360,13 +361,19 @@ fn facts_section(view: &JobView, now_ms: u64) -> Html {
 
 /// Applies the form's action to the job, unless the job has changed since the page was loaded.
 pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+    let action = request.field("action").unwrap_or_default();
+    if !matches!(action, "cancel" | "run-now" | "reschedule") {
+        request.caller().check_role(TokenRole::Admin)?;
+    }
+
     let backend = request.store()?;
-    let job_ref = request.requested_job()?;
-    let (_, view) = load_job(&request, &backend).await?;
+    let (job_ref, view) = load_job(&request, &backend).await?;
 
     let mut shown = view.clone();
     redact_job(&mut shown, request.caller());
-    if !request.has_fingerprint(&ShownItemFingerprint::for_job_page(&shown)) {
+    let is_unchanged = request.has_fingerprint(&ShownItemFingerprint::for_job_page(&shown))
+        || action == "save" && request.has_fingerprint(&ShownItemFingerprint::for_payload(&shown));
+    if !is_unchanged {
         let id = &job_ref.id;
         let state = view.state_word();
         let detail = format!(
@@ -375,7 +382,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
         return Err(ApiError::new(http::StatusCode::CONFLICT, detail));
     }
 
-    let change = match request.field("action").unwrap_or_default() {
+    let change = match action {
         // The page of a completed job has the button "Run again".
         "retry" if view.state == JobState::Completed => JobChange::Requeue,
         "retry" => JobChange::RequeueUnlessCompleted,
@@ -383,7 +390,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
         "delete" => JobChange::Delete,
         "run-now" => return run_now(&request, &backend, &job_ref, &view).await,
         "reschedule" => return reschedule_from_form(&request, &job_ref).await,
-        action @ ("save" | "edit") => {
+        "save" | "edit" => {
             let text = request
                 .field("payload")
                 .ok_or_else(|| ApiError::bad_request("expected a payload, got none"))?;
@@ -418,9 +425,15 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
     )
     .await?;
     if change == JobChange::Delete {
-        return Ok(notice_page(&request, "The job is deleted", &answer.message));
+        let query = [("queue", job_ref.queue.as_str())];
+        return Ok(request.redirect_with_notice("/jobs", &query, &answer.message));
     }
-    render_job_page(&request, Some(&answer.message), None).await
+    Ok(redirect_to_job(&request, &job_ref, &answer.message))
+}
+
+fn redirect_to_job(request: &DashboardRequest, job: &JobRef, notice: &str) -> BufferedHttpResponse {
+    let query = [("queue", job.queue.as_str()), ("id", job.id.as_str())];
+    request.redirect_with_notice("/job", &query, notice)
 }
 
 async fn run_now(
@@ -437,7 +450,7 @@ async fn run_now(
     let steps = read_steps(&*backend.store, view).await?;
     let caveat = retry_or_reschedule_advice(&steps).map(|text| format!(", but {text}"));
     let notice = format!("The job is due now{}.", caveat.unwrap_or_default());
-    render_job_page(request, Some(&notice), None).await
+    Ok(redirect_to_job(request, job_ref, &notice))
 }
 
 /// Sets the submitted due time, or shows the page again with the error in that field.
@@ -448,7 +461,7 @@ async fn reschedule_from_form(
     let missing = || FormError::invalid_input("due", "expected a delay or a time, got none");
     let due = match fields::parse_due(request).and_then(|due| due.ok_or_else(missing)) {
         Ok(due) => due,
-        Err(error) => return render_job_page(request, None, Some(error)).await,
+        Err(error) => return render_job_page(request, Some(error)).await,
     };
 
     reschedule(request, job_ref, due).await?;

@@ -7,11 +7,12 @@ use std::time::Duration;
 use hourhand_admin::operate::search::{JobSearchPage, SEARCH_TIME_BUDGET};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::QueueSelection;
 use hourhand_store::operate::listing::ListingPhase;
+use hourhand_store::{QueueCounts, QueueSelection};
 use maud::{Html, html};
 
 use super::bulk;
+use super::overview::pause_form;
 use crate::api::ApiError;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
@@ -36,6 +37,7 @@ pub(crate) const PARAMS: &[&str] = &[
     "group",
     "runner",
     "failed_on",
+    "meta",
     "q",
     "cursor",
     "all",
@@ -48,6 +50,7 @@ pub(crate) const RETRIES_PARAMS: &[&str] = &[
     "error",
     "runner",
     "failed_on",
+    "meta",
     "q",
     "cursor",
     "all",
@@ -234,7 +237,7 @@ impl JobListPageRequest {
         if let Some(redirect) = bulk::redirect_if_on_another_runner(&self.request) {
             return Ok(redirect);
         }
-        self.render("").await
+        self.render().await
     }
 
     /// Applies the form's action to all jobs of the filter, or to the selected ones.
@@ -245,7 +248,7 @@ impl JobListPageRequest {
 
         let action = match self.request.field("action").unwrap_or("none") {
             // The first button of the form: Enter in a check box presses it.
-            "none" => return self.render("").await,
+            "none" => return self.render().await,
             "stop" => return bulk::stop(&self.request, self.path, &self.params),
             action => action
                 .parse()
@@ -254,10 +257,14 @@ impl JobListPageRequest {
 
         let notice = selected::change_selected_jobs(&self.request, action).await?;
         self.request.store()?.stats_cache.forget().await;
-        self.render(&notice).await
+        let cursor = self.request.query.text("cursor").unwrap_or_default();
+        let query = self.params.with(&[("cursor", cursor)]);
+        Ok(self
+            .request
+            .redirect_with_notice(self.path, &query.pairs(), &notice))
     }
 
-    async fn render(&self, notice: &str) -> Result<BufferedHttpResponse, ApiError> {
+    async fn render(&self) -> Result<BufferedHttpResponse, ApiError> {
         let request = &self.request;
         let backend = request.store()?;
         let snapshot = backend.stats_cache.look().await?;
@@ -285,9 +292,9 @@ impl JobListPageRequest {
         bulks.retain(|bulk| {
             bulk.is_running() || request.query.text("bulk") == Some(&bulk.id.to_string())
         });
-        // A search for a text or a runner reads every job: it is repeated only for a change that is
+        // A search for a text, metadata or a runner reads every job: it is repeated only for a change that is
         // under way.
-        let is_search = ["q", "runner", "failed_on"]
+        let is_search = ["q", "meta", "runner", "failed_on"]
             .iter()
             .any(|name| !self.param(name).is_empty());
         let reloads = !is_search || bulks.iter().any(|bulk| bulk.is_running());
@@ -307,6 +314,10 @@ impl JobListPageRequest {
                     @if reloads { button #live-pause type="button" hidden { "Pause updates" } }
                 }
                 @if request.may_change() && !self.is_retries_page() {
+                    @let is_listed = |counts: &&QueueCounts| counts.queue.as_str() == self.param("queue");
+                    @if let Some(counts) = snapshot.counts.queues.iter().find(is_listed) {
+                        (pause_form(&request.session, counts))
+                    }
                     a.button
                         href=(link("/new-job", &[("kind", self.param("kind")), ("queue", self.param("queue"))])) {
                         "New job…"
@@ -320,13 +331,12 @@ impl JobListPageRequest {
             (names.datalists())
             @if !self.is_retries_page() { (filters::state_tabs(self, filter.as_ref(), &snapshot.counts)) }
             (bulk::progress_sections(request, &bulks, &page_url))
-            p.said role="status" data-keep { (notice) }
             div #offers { (names.did_you_mean_links(self.path)) }
             div #list {
                 @if let Some(filter) = filter.as_ref().filter(|_| !is_empty) {
                     form method="post" action=(page_url) data-pick {
                         (request.csrf_input())
-                        @if request.may_change() {
+                        @if request.may_cancel() {
                             (selected::buttons(self, &all::action_links(self, filter)))
                         }
                         (table::sectioned_table(self, &sections, now_ms))

@@ -30,6 +30,7 @@ struct OverviewSseSubscriber {
     headers: HeaderMap,
     session: BrowserSession,
     is_first_message: bool,
+    has_ended: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -53,6 +54,7 @@ pub(crate) async fn stream(
         headers: head.headers,
         session,
         is_first_message: true,
+        has_ended: false,
         _permit: permit,
     };
     // The thread of the connections polls the body, and must not render pages.
@@ -74,6 +76,9 @@ pub(crate) async fn stream(
 async fn next_chunk(
     mut viewer: OverviewSseSubscriber,
 ) -> Option<(Result<Bytes, Infallible>, OverviewSseSubscriber)> {
+    if viewer.has_ended {
+        return None;
+    }
     if !std::mem::take(&mut viewer.is_first_message) {
         sleep(UPDATE_INTERVAL).await;
     }
@@ -94,7 +99,7 @@ async fn authorize_viewer(
     Err(ApiError::forbidden("this token may not look at jobs"))
 }
 
-/// The next message; `None` once the sign-in has ended.
+/// The next message. The last one reports that the sign-in has ended.
 async fn render_update(viewer: &mut OverviewSseSubscriber) -> Option<String> {
     let backend = viewer.dashboard.api.store().ok()?;
     let verdict = backend.health_cache.latest().await;
@@ -103,7 +108,10 @@ async fn render_update(viewer: &mut OverviewSseSubscriber) -> Option<String> {
     if verdict.reading.is_some() {
         match authorize_viewer(&viewer.dashboard, &viewer.headers).await {
             Ok(session) => viewer.session = session,
-            Err(error) if error.status.is_client_error() => return None,
+            Err(error) if error.status.is_client_error() => {
+                viewer.has_ended = true;
+                return Some("event: signed-out\ndata:\n\n".to_owned());
+            }
             // An empty comment keeps the stream open.
             Err(_) => return Some(":\n\n".to_owned()),
         }

@@ -21,7 +21,7 @@ use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::fields::{
     self, Autofocus, FormError, FormFieldRenderer, trimmed_field,
 };
-use crate::dashboard::parts::layout::{PageLayout, notice_page};
+use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{job_url, link};
 use crate::dashboard::request::DashboardRequest;
 
@@ -114,8 +114,8 @@ async fn enqueue(request: &DashboardRequest) -> Result<BufferedHttpResponse, For
     .await?;
 
     let (Some(job), Some(AcceptedJob::Stored(stored))) = (jobs.first(), answers.pop()) else {
-        let text = "The store doesn’t answer. The runner has kept the job, and enqueues it when the store is back.";
-        return Ok(notice_page(request, "The job waits in the spool", text));
+        let text = "The job waits in the spool, because the store doesn’t answer. The runner enqueues it when the store is back.";
+        return Ok(request.redirect_with_notice("/", &[], text));
     };
     if stored.disposition == EnqueueDisposition::Conflict {
         let error = enqueue::id_taken_error(&*request.store()?.store, caller, job, &stored).await;

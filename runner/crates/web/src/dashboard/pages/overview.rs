@@ -9,7 +9,7 @@ use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_fleet::work::{AttemptCounts, RECENT_MINUTES};
 use hourhand_monitor::verdict::{FleetHealthVerdict, FleetProblemCategory};
-use hourhand_store::{ReportsBySession, SessionSnapshot};
+use hourhand_store::{QueueCounts, ReportsBySession, SessionSnapshot};
 use hourhand_util::phrases::human_duration;
 use http::StatusCode;
 use maud::{Html, html};
@@ -165,6 +165,23 @@ fn tables(renderer: Option<&OverviewTableRenderer<'_>>) -> Html {
     }
 }
 
+/// The button that pauses or resumes a queue.
+pub(super) fn pause_form(viewer: &BrowserSession, counts: &QueueCounts) -> Html {
+    let (action, label) = if counts.paused {
+        ("resume", "Resume")
+    } else {
+        ("pause", "Pause")
+    };
+
+    html! {
+        form method="post" action=(link("/", &[])) {
+            input type="hidden" name="form" value=(viewer.form_key);
+            input type="hidden" name="queue" value=(counts.queue);
+            button.small name="action" value=(action) aria-label={ (label) " " (counts.queue) } { (label) }
+        }
+    }
+}
+
 /// Pauses or resumes a queue.
 pub(crate) async fn pause_or_resume(
     request: DashboardRequest,
@@ -253,6 +270,7 @@ impl OverviewTableRenderer<'_> {
                         @if more > 0 {
                             "And " (format_count(more as u64)) " more, which need less attention. "
                         }
+                        "To see or pause one, " a href=(link("/jobs", &[])) { "filter the jobs" } " by its name. "
                         code { "hourhand queue list" } " lists all."
                     }
                 }
@@ -264,8 +282,16 @@ impl OverviewTableRenderer<'_> {
         let counts = &self.overview.snapshot.counts.queues[index];
         let queue = &counts.queue;
         let name = queue.as_str();
-        let problem = self.problems.worst_for_queue(counts);
         let retrying = self.problems.retries.count(|other| other == queue);
+
+        // Attempts are counted by kind. So a kind's failures say nothing about one of its queues that has no failed job.
+        let all_queues = &self.overview.snapshot.counts.queues;
+        let shares_a_kind = |other: &QueueCounts| {
+            other.queue != *queue && other.kinds.iter().any(|kind| counts.kinds.contains(kind))
+        };
+        let has_failed_jobs = retrying.jobs > 0 || retrying.is_partial || counts.dead > 0;
+        let includes_kinds = has_failed_jobs || !all_queues.iter().any(shares_a_kind);
+        let problem = self.problems.worst_for_queue(counts, includes_kinds);
 
         let (class, state) = match problem {
             _ if counts.paused => ("late", "paused".to_owned()),
@@ -293,11 +319,6 @@ impl OverviewTableRenderer<'_> {
             format!("{prefix} {}", from_now(due_ms, self.now_ms()))
         });
         let rates = self.overview.rates(counts);
-        let (action, label) = if counts.paused {
-            ("resume", "Resume")
-        } else {
-            ("pause", "Pause")
-        };
 
         html! {
             tr id=(format!("queue-{queue}")) {
@@ -330,16 +351,7 @@ impl OverviewTableRenderer<'_> {
                 }
                 td.when { (due.unwrap_or_default()) }
                 td.act.corner {
-                    @if self.caller().has_role(TokenRole::Admin) {
-                        form method="post" action=(link("/", &[])) {
-                            input type="hidden" name="form" value=(self.viewer.csrf_token);
-                            input type="hidden" name="queue" value=(name);
-                            button.small name="action" value=(action)
-                                aria-label=(format!("{label} {queue}")) {
-                                (label)
-                            }
-                        }
-                    }
+                    @if self.caller().has_role(TokenRole::Admin) { (pause_form(self.viewer, counts)) }
                 }
             }
         }

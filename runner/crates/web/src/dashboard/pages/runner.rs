@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_fleet::events::FleetEventType;
 use hourhand_fleet::report::RunnerReport;
 use hourhand_fleet::work::RECENT_MINUTES;
 use hourhand_store::SessionSnapshot;
@@ -30,11 +31,13 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
         .text("name")
         .ok_or_else(|| ApiError::bad_request("name: expected that of a runner"))?;
 
-    let snapshot = request.store()?.stats_cache.look().await?;
+    let (verdict, snapshot) = request.store()?.health_cache.read().await?;
     let has_name =
         |session: &&SessionSnapshot| session.info.as_ref().is_some_and(|info| info.name == name);
     let sessions: Vec<_> = snapshot.sessions.iter().filter(has_name).collect();
     let now_ms = snapshot.counts.now_ms;
+    let mut events = verdict.events.iter();
+    let loss = events.find(|event| event.sort == FleetEventType::RunnerLost && event.name == name);
 
     let lists = [
         ("Running", "/jobs", [("runner", name), ("state", "running")]),
@@ -53,6 +56,11 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
         div.head {
             h1 { span.dim { "Runner " } (name) }
             a.button href=(link("/jobs", &[("runner", name)])) { "Show its jobs" }
+        }
+        @if let Some(loss) = loss {
+            p.(if sessions.is_empty() { "bad" } else { "dim" }) {
+                b { "Lost " (time(loss.last_ms, now_ms)) } ": " (loss.text) "."
+            }
         }
         @if sessions.is_empty() { p.late { "No runner with this name is registered now." } }
         @for session in sessions { (session_facts(session, &snapshot)) }

@@ -147,7 +147,7 @@ fn schedule_row(
             td.when data-label="next" { (next_run_label(record, times.as_ref(), now_ms)) }
             td data-label="last run" { (last_run_label(name, record, times.as_ref(), now_ms)) }
             td.act {
-                @if request.may_change() { (action_form(request, &link("/schedules", &[]), name, record)) }
+                @if request.may_change() { (action_form(request, &link("/schedules", &request.query.pairs()), name, record)) }
             }
         }
     }
@@ -330,9 +330,9 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
         "a schedule was changed over HTTP"
     );
 
-    // Only the buttons of a schedule's own page have a name in their address.
-    match request.query.text("name") {
-        Some(name) if action != "remove" => Ok(redirect_to(&link("/schedule", &[("name", name)]))),
-        _ => Ok(redirect_to("/schedules")),
-    }
+    let url = match request.uri.path() {
+        "/schedule" if action == "remove" => link("/schedules", &[]),
+        path => link(path, &request.query.pairs()),
+    };
+    Ok(redirect_to(&url))
 }

@@ -11,10 +11,11 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use maud::{DOCTYPE, html};
 use url::form_urlencoded;
 
-use crate::api::ApiError;
 use crate::api::access::origin::is_forwarded_https;
 use crate::api::access::sign_in::{SESSION_LIFETIME, cookie_name};
+use crate::api::access::tokens::parse_bearer_token;
 use crate::api::body::{collect_body, discard_body};
+use crate::api::{ApiError, ApiState};
 use crate::dashboard::DashboardState;
 use crate::dashboard::address::{
     parameter, rebase_links, redirect_to_another_runner, relative_root,
@@ -28,6 +29,8 @@ const PATH: &str = "/sign-in";
 /// Longest address that is kept over a sign-in, in bytes. Escaped, it must fit the limits of
 /// proxies.
 const RETURN_PATH_BYTES_MAX: usize = 2_000;
+const NOT_RECORDED: &str = "This browser is signed out, but the store is full or unavailable, so a copy of its cookie stays \
+    valid. To end all sessions of your token, revoke it.";
 /// Largest form with a token, in bytes.
 const FORM_BYTES_MAX: usize = 4 << 10;
 
@@ -126,11 +129,13 @@ async fn exchange_form_for_cookie(
         .find(|(name, _)| name == "token")
         .map(|(_, token)| token);
 
-    let bearer = format!("Bearer {}", token.unwrap_or_default().trim());
-    let bearer = HeaderValue::from_str(&bearer)
-        .map_err(|_| ApiError::bad_request("expected a token, as hh_…"))?;
-    api.exchange_token(&HeaderMap::from_iter([(AUTHORIZATION, bearer)]))
-        .await
+    let bearer = HeaderValue::from_str(&format!("Bearer {}", token.unwrap_or_default().trim()));
+    let as_request = HeaderMap::from_iter(bearer.map(|bearer| (AUTHORIZATION, bearer)));
+    if parse_bearer_token(&as_request).is_err() {
+        let detail = "expected a token, which begins with hh_";
+        return Err(ApiError::new(StatusCode::UNAUTHORIZED, detail));
+    }
+    api.exchange_token(&as_request).await
 }
 
 /// `POST /sign-out`.
@@ -138,18 +143,34 @@ pub(crate) async fn sign_out(
     State(dashboard): State<Arc<DashboardState>>,
     request: Request<Body>,
 ) -> Response<Body> {
-    let headers = request.headers();
-    if let Err(problem) = dashboard.api.origin.check_form(headers) {
+    let (Parts { headers, .. }, _) = request.into_parts();
+    if let Err(problem) = dashboard.api.origin.check_form(&headers) {
         return with_security_headers(layout::error_page(PATH, None, &problem));
     }
 
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SEE_OTHER;
-    response
-        .headers_mut()
-        .insert(LOCATION, HeaderValue::from_static("./sign-in"));
-    set_cookie(&mut response, &dashboard, headers, "", Duration::ZERO);
+    let mut response = match end_session(&dashboard.api, &headers).await {
+        Ok(()) => {
+            let mut redirect = Response::new(Body::empty());
+            *redirect.status_mut() = StatusCode::SEE_OTHER;
+            redirect
+                .headers_mut()
+                .insert(LOCATION, HeaderValue::from_static("./sign-in"));
+            redirect
+        }
+        Err(problem) => {
+            layout::sign_in_page(&headers, PATH, "", problem.status, Some(NOT_RECORDED))
+        }
+    };
+    set_cookie(&mut response, &dashboard, &headers, "", Duration::ZERO);
     with_security_headers(response)
+}
+
+async fn end_session(api: &ApiState, headers: &HeaderMap) -> Result<(), ApiError> {
+    match api.authenticate_browser(headers).await {
+        Ok(session) => session.sign_out(&*api.store()?.store).await,
+        Err(error) if error.status == StatusCode::UNAUTHORIZED => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Sets the cookie, and forwards to the page `to`, or else to the overview. An HTTP redirect won't

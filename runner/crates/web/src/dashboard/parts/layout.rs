@@ -1,4 +1,4 @@
-//! The layout around each page, and the pages for notices, errors and signing in.
+//! The layout around each page, and the pages for errors and signing in.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +93,11 @@ impl<'a> PageLayout<'a> {
             store,
         };
 
-        BufferedHttpResponse::text(HTML, html_document(&self, &context, content).into_string())
+        let content = html! {
+            @if let Some(notice) = request.notice() { p.said role="status" { (notice) } }
+            (content)
+        };
+        BufferedHttpResponse::text(HTML, html_document(&self, &context, &content).into_string())
     }
 }
 
@@ -206,33 +210,21 @@ pub(crate) fn title_element(text: &str) -> Html {
     html! { title #title { (text) " · Hourhand" } }
 }
 
-/// A page that reports the result of an action.
-pub(crate) fn notice_page(
-    request: &DashboardRequest,
-    title: &str,
-    text: &str,
-) -> BufferedHttpResponse {
-    PageLayout::without_nav_entry(title).render(request, &message_section(title, text))
-}
-
-fn message_section(title: &str, text: &str) -> Html {
-    html! {
-        section.plain {
-            h1 { (title) }
-            p { (text) }
-            p.row {
-                a.button href=(link("/jobs", &[])) { "Go to the jobs" } " "
-                a.button href=(link("/", &[])) { "Go to the overview" }
-            }
-        }
-    }
-}
-
 /// The page for a failed request to this path.
 pub(crate) fn error_page(
     path: &str,
     caller: Option<&ApiCaller>,
     error: &ApiError,
+) -> Response<Body> {
+    error_page_with_payload(path, caller, error, None)
+}
+
+/// Like [`error_page`], and shows the payload of the failed form, so that an edit isn't lost.
+pub(crate) fn error_page_with_payload(
+    path: &str,
+    caller: Option<&ApiCaller>,
+    error: &ApiError,
+    payload: Option<&str>,
 ) -> Response<Body> {
     let title = match error.status {
         StatusCode::NOT_FOUND => "Not found",
@@ -242,7 +234,19 @@ pub(crate) fn error_page(
         _ => "This request is wrong",
     };
 
-    let content = message_section(title, &error.detail);
+    let content = html! {
+        section.plain {
+            h1 { (title) }
+            p { (error.detail) }
+            @if let Some(payload) = payload.filter(|payload| !payload.is_empty()) {
+                pre.box tabindex="0" role="region" aria-label="The payload in your form" { "\n" (payload) }
+            }
+            p.row {
+                a.button href=(link("/jobs", &[])) { "Go to the jobs" } " "
+                a.button href=(link("/", &[])) { "Go to the overview" }
+            }
+        }
+    };
     standalone_page(path, error.status, title, caller, &content)
 }
 

@@ -77,8 +77,8 @@ pub(crate) fn linked_job(queue: &Name, id: &JobId) -> Html {
     html! { a href=(link("/job", &[("queue", queue.as_str()), ("id", id.as_str())])) { (id) } }
 }
 
-/// Where a value of a job's metadata leads: to the page of the thing that it names, or else to a
-/// search for it.
+/// Where a value of a job's metadata leads: to the page of the thing that it names, or else to the
+/// jobs with the same value.
 pub(crate) fn metadata_url(job: &Job, name: &str, value: &str) -> String {
     match (name, value.split_once('/')) {
         (META_ORDERING_KEY, _) => key_url(&job.queue, None, value),
@@ -86,7 +86,7 @@ pub(crate) fn metadata_url(job: &Job, name: &str, value: &str) -> String {
         (META_BATCH | META_AFTER_BATCH, _) => link("/batch", &[("name", value)]),
         (META_TO, _) => link("/job", &[("queue", job.queue.as_str()), ("id", value)]),
         (META_PARENT, Some((queue, id))) => link("/job", &[("queue", queue), ("id", id)]),
-        _ => link("/jobs", &[("q", value)]),
+        _ => link("/jobs", &[("meta", &format!("{name}={value}"))]),
     }
 }
 

@@ -235,6 +235,15 @@ pub(crate) fn job_url(path: &str, job: &JobRef) -> String {
     )
 }
 
+/// Shows the parts between backticks as code.
+pub(crate) fn with_code(text: &str) -> Html {
+    html! {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use hourhand_core::names::{JobId, Name};

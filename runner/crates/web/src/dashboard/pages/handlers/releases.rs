@@ -1,6 +1,8 @@
 //! The list of releases, and the names that they give to versions.
 
-use hourhand_admin::operate::releases::list::{ReleaseModuleOut, ReleaseOut};
+use std::collections::{BTreeMap, BTreeSet};
+
+use hourhand_admin::operate::releases::list::ReleaseOut;
 use hourhand_core::names::Name;
 use hourhand_util::units::parse_timestamp_ms;
 use maud::{Html, html};
@@ -20,10 +22,11 @@ pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Html {
                     }
                 }
                 tbody {
-                    @for release in releases {
+                    @for (index, release) in releases.iter().enumerate() {
                         tr id={ "release-" (release.number) } {
                             td.when data-label="release" {
                                 b { (release.number) }
+                                @if index == 0 { " " span.dim { "current" } }
                                 @if release.left { " " span.late { "rolled back" } }
                             }
                             td.when { (switch_time(release, now_ms)) }
@@ -47,21 +50,34 @@ pub(super) fn release_description(release: &ReleaseOut) -> Html {
     html! { (release.what) @if let Some(message) = &release.message { " “" (message) "”" } }
 }
 
-/// A version of a kind by the oldest release that has it, or else by its hashes. `hashes` may lack
-/// the manifest's.
-pub(super) fn version_label(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Html {
-    let has_version = |module: &ReleaseModuleOut| {
-        let mut versions = module.candidate.iter().chain([&module.version]);
-        module.kinds.contains(kind) && versions.any(|version| version.starts_with(hashes))
-    };
-    let oldest = releases
-        .iter()
-        .rfind(|release| release.modules.iter().any(has_version));
-
-    match oldest {
-        Some(ReleaseOut { number, .. }) => {
-            html! { a href={ "#release-" (number) } title=(hashes) { "release " (number) } }
+/// The oldest release of each version of a kind that begins with `hashes`. Attempts are counted by the module's hash
+/// alone, which several versions share if only their manifests differ.
+pub(super) fn first_releases(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> BTreeSet<u64> {
+    let mut by_version = BTreeMap::new();
+    for release in releases.iter().rev() {
+        for module in release
+            .modules
+            .iter()
+            .filter(|module| module.kinds.contains(kind))
+        {
+            let versions = module.candidate.iter().chain([&module.version]);
+            for version in versions.filter(|version| version.starts_with(hashes)) {
+                by_version.entry(version).or_insert(release.number);
+            }
         }
-        None => html! { code { (hashes) } },
+    }
+    by_version.into_values().collect()
+}
+
+/// A version of a kind by its [first releases](first_releases), or else by its hashes.
+pub(super) fn version_label(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Html {
+    let numbers = first_releases(releases, kind, hashes);
+
+    html! {
+        @if numbers.is_empty() { code { (hashes) } }
+        @for (index, number) in numbers.iter().enumerate() {
+            @if index > 0 { " or " }
+            a href={ "#release-" (number) } title=(hashes) { "release " (number) }
+        }
     }
 }

@@ -14,7 +14,6 @@ use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::canaries::{decide_canary, may_decide};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
-use crate::dashboard::parts::layout::notice_page;
 use crate::dashboard::parts::text::{format_count, format_count_with_noun, link, time};
 use crate::dashboard::request::DashboardRequest;
 
@@ -61,11 +60,8 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
             &[("decided", field("kind"))],
         )));
     }
-    Ok(notice_page(
-        &request,
-        "Done, with notes about some runners",
-        &notes.join("; "),
-    ))
+    let notice = format!("Done, with notes about some runners: {}", notes.join("; "));
+    Ok(request.redirect_with_notice("/handlers", &[], &notice))
 }
 
 /// The confirmation of a decision.

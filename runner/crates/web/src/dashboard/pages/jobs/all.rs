@@ -13,8 +13,7 @@ use maud::{Html, html};
 
 use super::{JobListPageRequest, bulk, filters};
 use crate::api::ApiError;
-use crate::api::access::tokens::TokenRole;
-use crate::api::bulks::BulkRequest;
+use crate::api::bulks::{BulkRequest, required_role};
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
@@ -35,6 +34,7 @@ struct MatchingJobCount {
 pub(super) fn action_links(list: &JobListPageRequest, filter: &JobFilter) -> Html {
     let applicable = BulkAction::ALL
         .into_iter()
+        .filter(|action| list.request.caller().has_role(required_role(*action)))
         .filter(|action| !action.applicable_states(&filter.query.states).is_empty());
     html! {
         span.row.for-all {
@@ -52,7 +52,6 @@ async fn bulk_request(
 ) -> Result<BulkRequest, ApiError> {
     let api = &list.request.dashboard.api;
     let caller = list.request.caller();
-    caller.check_role(TokenRole::Admin)?;
 
     let mut filter = list.filter(&[]).await?;
     // A bulk operation takes ready and blocked jobs only together. The confirmation explains that.

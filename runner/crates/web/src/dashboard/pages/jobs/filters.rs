@@ -70,6 +70,10 @@ pub(super) fn form(list: &JobListPageRequest) -> Html {
                 }
             }
             div {
+                label for="f-meta" { "Metadata" }
+                input #f-meta name="meta" value=(list.param("meta")) placeholder="key=value";
+            }
+            div {
                 label for="f-q" { "Text" }
                 input #f-q name="q" value=(list.param("q")) placeholder="id, metadata, payload";
             }

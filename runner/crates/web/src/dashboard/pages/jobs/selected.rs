@@ -12,6 +12,7 @@ use hourhand_store::{JobChange, JobChangeOutcome, JobRef};
 use maud::{Html, html};
 
 use super::JobListPageRequest;
+use crate::api::bulks::required_role;
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
@@ -25,10 +26,10 @@ pub(super) fn buttons(list: &JobListPageRequest, for_all: &Html) -> Html {
             label.row {
                 input type="checkbox" data-all hidden; " " span data-picked { "Selected jobs:" }
             }
-            @if !list.is_retries_page() { button name="action" value="retry" { "Retry" } }
+            @if !list.is_retries_page() && list.request.may_change() { button name="action" value="retry" { "Retry" } }
             button name="action" value="run-now" { "Run now" }
             button name="action" value="cancel" { "Cancel" }
-            button.bad type="button" popovertarget="ask-delete" { "Delete…" }
+            @if list.request.may_change() { button.bad type="button" popovertarget="ask-delete" { "Delete…" } }
             (for_all)
         }
         @let text = html! {
@@ -49,6 +50,8 @@ pub(super) async fn change_selected_jobs(
     request: &DashboardRequest,
     action: BulkAction,
 ) -> Result<String, ApiError> {
+    request.caller().check_role(required_role(action))?;
+
     let change = action.change(request.dashboard.api.retention.for_cancels());
     let chosen = request.fields("job").map(|queue_and_id| {
         let (queue, id) = queue_and_id.split_once('/').unwrap_or((queue_and_id, ""));

@@ -22,8 +22,8 @@ pub(super) fn sectioned_table(
     sections: &[JobListSection],
     now_ms: u64,
 ) -> Html {
-    let may_change = list.request.may_change();
-    let columns = COLUMNS + u8::from(may_change);
+    let is_selectable = list.request.may_cancel();
+    let columns = COLUMNS + u8::from(is_selectable);
     let across = |content: Html| html! { tr.across { td colspan=(columns) { (content) } } };
     let time_heading = if list.is_retries_page() {
         "Next attempt"
@@ -33,12 +33,12 @@ pub(super) fn sectioned_table(
 
     html! {
         table.cards.jobs {
-            (table_head(list.request.caller(), may_change, time_heading))
+            (table_head(list.request.caller(), is_selectable, time_heading))
             @for section in sections {
                 tbody {
                     @if !section.title.is_empty() { (across(html! { h2 { (section.title) } })) }
                     @for view in &section.found.items {
-                        (job_row(list.request.caller(), view, may_change, now_ms))
+                        (job_row(list.request.caller(), view, is_selectable, now_ms))
                     }
                     @if let Some(more) = list.section_footer(section, now_ms) { (across(more)) }
                 }
@@ -49,20 +49,20 @@ pub(super) fn sectioned_table(
 
 /// A table without check boxes, for other pages.
 pub(crate) fn plain_job_table(caller: &ApiCaller, jobs: &[JobView], now_ms: u64) -> Html {
-    let may_change = false;
+    let is_selectable = false;
     html! {
         table.cards.jobs {
-            (table_head(caller, may_change, "Time"))
-            tbody { @for view in jobs { (job_row(caller, view, may_change, now_ms)) } }
+            (table_head(caller, is_selectable, "Time"))
+            tbody { @for view in jobs { (job_row(caller, view, is_selectable, now_ms)) } }
         }
     }
 }
 
-fn table_head(caller: &ApiCaller, may_change: bool, time_heading: &str) -> Html {
+fn table_head(caller: &ApiCaller, is_selectable: bool, time_heading: &str) -> Html {
     html! {
         thead {
             tr {
-                @if may_change { th scope="col" { span.sr { "Selected" } } }
+                @if is_selectable { th scope="col" { span.sr { "Selected" } } }
                 th scope="col" { "State" } th scope="col" { "Kind" } th scope="col" { "Id" }
                 th scope="col" {
                     @if caller.may_read_payloads { "Payload and last error" } @else { "Last error" }
@@ -74,7 +74,7 @@ fn table_head(caller: &ApiCaller, may_change: bool, time_heading: &str) -> Html 
     }
 }
 
-fn job_row(caller: &ApiCaller, view: &JobView, may_change: bool, now_ms: u64) -> Html {
+fn job_row(caller: &ApiCaller, view: &JobView, is_selectable: bool, now_ms: u64) -> Html {
     let job = &view.job;
     let id = job.id.as_str();
     let job_ref = JobRef {
@@ -84,7 +84,7 @@ fn job_row(caller: &ApiCaller, view: &JobView, may_change: bool, now_ms: u64) ->
 
     html! {
         tr id=(format!("job-{}/{id}", job.queue)) {
-            @if may_change {
+            @if is_selectable {
                 td.pick {
                     input type="checkbox" name="job" value=(format!("{}/{id}", job.queue))
                         aria-label=(format!("Select {id}"));

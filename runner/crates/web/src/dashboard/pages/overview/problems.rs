@@ -8,7 +8,7 @@ use hourhand_store::{NamespaceCounts, QueueCounts};
 use maud::{Html, html};
 
 use crate::api::access::tokens::ApiCaller;
-use crate::dashboard::parts::text::{format_count, link};
+use crate::dashboard::parts::text::{format_count, link, with_code};
 
 /// Problems that are always in view, and those behind "more".
 const EXPANDED_MAX: usize = 8;
@@ -34,8 +34,12 @@ impl<'a> VisibleFleetProblems<'a> {
         }
     }
 
-    /// The worst problem of a queue, or of one of its kinds that fails or keeps snoozing.
-    pub(super) fn worst_for_queue(&self, counts: &QueueCounts) -> Option<&FleetProblem> {
+    /// The worst problem of a queue, or with `includes_kinds` of one of its kinds that fails or keeps snoozing.
+    pub(super) fn worst_for_queue(
+        &self,
+        counts: &QueueCounts,
+        includes_kinds: bool,
+    ) -> Option<&FleetProblem> {
         self.all
             .iter()
             .copied()
@@ -49,7 +53,9 @@ impl<'a> VisibleFleetProblems<'a> {
                             | ProblemCause::Snoozing
                             | ProblemCause::Expired
                     );
-                    is_failure && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
+                    includes_kinds
+                        && is_failure
+                        && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
                 }
             })
     }
@@ -461,15 +467,6 @@ fn as_sentence(text: &str) -> String {
 /// Makes a sentence of each clause of a next step.
 fn as_sentences(next_step: &str) -> String {
     Vec::from_iter(next_step.split("; ").map(as_sentence)).join(" ")
-}
-
-/// Shows the parts between backticks as code.
-fn with_code(text: &str) -> Html {
-    html! {
-        @for (index, part) in text.split('`').enumerate() {
-            @if index % 2 == 1 { code { (part) } } @else { (part) }
-        }
-    }
 }
 
 fn with_bold_name(text: &str, problem: &FleetProblem) -> Html {
