@@ -204,8 +204,9 @@ impl DeclaredScheduleSyncer {
             self.unreadable = unreadable;
             self.is_loaded = true;
             self.warned.clear();
-            self.request_comparison();
         }
+        // Also for unchanged entries, because the comparison finds the errors of refused ones again.
+        self.request_comparison();
     }
 
     /// Requests another comparison with the store, which may have lost schedules or had a wrong clock.
