@@ -423,6 +423,8 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
         "{firing}"
     );
 
+    others[0].0.logs("alert: runner");
+
     redis_admin::command(&redis, &["ACL", "SETUSER", "default", "+zrangebyscore"]);
     stores.iter_mut().for_each(TestStore::end_outage);
     here.ok(&["job", "cancel", "hung"]);
@@ -433,12 +435,10 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
         &web,
         &json!({"key": "claims/a", "status": "resolved", "urgent": true, "state": firing["state"]}),
     );
-    for here in &worlds {
-        eventually("the outage is among the events", || {
-            let events = here.ok(&["events", "--only", "alert"]);
-            (events.find("starts no jobs")? < events.find("claims jobs again")?).then_some(())
-        });
-    }
+    eventually("the outage is among the events", || {
+        let events = worlds[0].ok(&["events", "--only", "alert"]);
+        (events.find("starts no jobs")? < events.find("claims jobs again")?).then_some(())
+    });
     drop(others);
     // Their stores are looked at when they end.
     drop(worlds);

@@ -41,8 +41,9 @@ impl AlertCheck for PersistentProblemCheck<'_> {
                 Some(ProblemCause::Failing) => problem.cause == ProblemCause::Retrying,
                 _ => false,
             };
-            is_next_stage
-                && target(&problem.queue, &problem.name) == target(&message.queue, &message.name)
+            let own = target(&message.queue, &message.name);
+            let is_about_whole_fleet = own.is_empty();
+            is_next_stage && (is_about_whole_fleet || own == target(&problem.queue, &problem.name))
         };
         let mut unjudged = self.verdict.unjudged_causes.iter();
 
@@ -79,7 +80,7 @@ impl AlertCheck for PersistentProblemCheck<'_> {
 
 impl PersistentProblemCheck<'_> {
     fn finding(&self, problem: &FleetProblem) -> Option<Finding> {
-        let subject = alert_subject(problem)?;
+        let subject = alert_category(problem)?;
         let cause = problem.cause;
         let name = format!("{cause}/{}", target(&problem.queue, &problem.name));
         let text = match subject {
@@ -108,7 +109,7 @@ impl PersistentProblemCheck<'_> {
     }
 }
 
-/// The queue that a problem is about, or else its kind, module, schedule or database.
+/// The queue that a problem is about, or else its kind, module, schedule or database. Empty for the whole fleet.
 fn target<'a>(queue: &'a Option<Name>, name: &'a Option<String>) -> &'a str {
     match queue {
         Some(queue) => queue.as_str(),
@@ -116,8 +117,8 @@ fn target<'a>(queue: &'a Option<Name>, name: &'a Option<String>) -> &'a str {
     }
 }
 
-/// The subject of a problem's alert; `None` if other rules decide about it.
-fn alert_subject(problem: &FleetProblem) -> Option<AlertCategory> {
+/// The category of a problem's alert; `None` if other rules decide about it.
+fn alert_category(problem: &FleetProblem) -> Option<AlertCategory> {
     use ProblemCause::*;
     match (problem.state, problem.cause) {
         // An alert about the webhook could only arrive once the webhook works again.

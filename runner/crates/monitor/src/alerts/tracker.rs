@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 use hourhand_fleet::open_alert::AlertCategory;
 
-use super::finding::{Absence, AlertCheck, Finding, Measure};
+use super::finding::{Absence, AlertCheck, Finding, Measure, SharedAlert};
 use super::message::AlertMessage;
 use super::publisher::AlertPublisher;
 use super::rules::AlertRule;
@@ -34,11 +34,17 @@ struct TrackedProblem {
     gone_since: Option<Monotonic>,
     /// `None` until it deserves an alert.
     place: Option<Place>,
-    /// Its variant and count in the last message.
-    reported: Option<(Option<String>, u64)>,
+    reported: Option<Reported>,
+}
+
+/// The values of a [`Finding`] in its last message.
+struct Reported {
+    variant: Option<String>,
+    count: u64,
 }
 
 /// The alert that reports a problem.
+#[derive(Clone)]
 enum Place {
     Own,
     Shared { key: String, urgent: bool },
@@ -49,7 +55,7 @@ struct SentAlert {
     at: Monotonic,
     is_shared: bool,
     /// The shared alert of the further problems of its sort.
-    overflow_key: Option<String>,
+    shared_key: Option<String>,
 }
 
 impl TrackedProblem {
@@ -94,10 +100,12 @@ impl TrackedProblem {
     }
 
     fn has_news(&self) -> bool {
-        self.reported.as_ref().is_none_or(|(variant, count)| {
-            let has_changed = self.latest.variant.is_some() && self.latest.variant != *variant;
-            has_changed || self.latest.count > *count
-        })
+        self.reported
+            .as_ref()
+            .is_none_or(|Reported { variant, count }| {
+                let has_changed = self.latest.variant.is_some() && self.latest.variant != *variant;
+                has_changed || self.latest.count > *count
+            })
     }
 
     fn alert_key(&self) -> Option<&str> {
@@ -145,7 +153,7 @@ impl AlertTracker {
         publisher: &AlertPublisher<'_>,
     ) {
         let mut found = BTreeSet::new();
-        let mut due = Vec::new();
+        let mut deserving = Vec::new();
         for finding in check.findings() {
             let key = finding.message.key.clone();
             let fires_after = rule(&finding.message, self.alert_after).fires_after;
@@ -156,16 +164,22 @@ impl AlertTracker {
 
             let problem = self.record(finding, now);
             if problem.measure_progress(fires_after, now) && !problem.latest.is_silent {
-                due.push(key);
+                deserving.push(key);
             }
         }
         self.forget_absent(check, &found, now);
 
         let mut shared_alerts: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for key in due {
-            match self.assign_place(&key) {
-                Some(shared_key) => shared_alerts.entry(shared_key).or_default().push(key),
-                None => self.send_own(&key, now, publisher),
+        for key in deserving {
+            let place = self.choose_place(&self.problems[&key]);
+            if let Some(problem) = self.problems.get_mut(&key) {
+                problem.place = Some(place.clone());
+            }
+            match place {
+                Place::Own => self.send_own(&key, now, publisher),
+                Place::Shared { key: shared, .. } => {
+                    shared_alerts.entry(shared).or_default().push(key)
+                }
             }
         }
         for (key, members) in shared_alerts {
@@ -187,7 +201,7 @@ impl AlertTracker {
         };
 
         // After a count has fallen, its next rise is news.
-        if let Some((_, count)) = &mut problem.reported {
+        if let Some(Reported { count, .. }) = &mut problem.reported {
             *count = problem.latest.count.min(*count);
         }
         self.problems.entry(key).or_insert(problem)
@@ -225,35 +239,37 @@ impl AlertTracker {
         });
     }
 
-    /// Gives a problem its own alert, or returns the key of the shared one.
+    /// The alert for a problem that deserves one.
     ///
     /// A problem leaves the shared alert only by becoming urgent: a thousand queues that recover in turn
-    /// must not each get an alert in turn. For an urgent problem only urgent alerts count, so that paused
-    /// queues can't crowd it out.
-    fn assign_place(&mut self, key: &str) -> Option<String> {
-        let problem = self.problems.get_mut(key)?;
+    /// must not each get an alert in turn.
+    fn choose_place(&self, problem: &TrackedProblem) -> Place {
         let urgent = problem.latest.message.urgent;
-        let stays_shared = match problem.place {
-            Some(Place::Own) => return None,
-            Some(Place::Shared { urgent: was, .. }) => was || !urgent,
-            None => false,
+        let Some(shared) = &problem.latest.shared else {
+            return Place::Own;
         };
-        if !stays_shared {
-            problem.reported = None;
-        }
 
-        let shared = problem.latest.shared.as_ref().filter(|shared| {
-            let rivals = self.alerts.values().filter(|sent| {
-                sent.overflow_key.as_ref() == Some(&shared.key) && (sent.message.urgent || !urgent)
-            });
-            stays_shared || rivals.count() >= shared.own_alerts_max
+        let is_shared = match problem.place {
+            Some(Place::Own) => false,
+            Some(Place::Shared { urgent: was, .. }) if was || !urgent => true,
+            _ => !self.has_room_for_own_alert(shared, urgent),
+        };
+        if is_shared {
+            Place::Shared {
+                key: shared.key.clone(),
+                urgent,
+            }
+        } else {
+            Place::Own
+        }
+    }
+
+    /// For an urgent problem only urgent alerts count, so that paused queues can't crowd it out.
+    fn has_room_for_own_alert(&self, shared: &SharedAlert, urgent: bool) -> bool {
+        let rivals = self.alerts.values().filter(|sent| {
+            sent.shared_key.as_ref() == Some(&shared.key) && (sent.message.urgent || !urgent)
         });
-        let shared_key = shared.map(|shared| shared.key.clone());
-        problem.place = Some(match shared_key.clone() {
-            Some(key) => Place::Shared { key, urgent },
-            None => Place::Own,
-        });
-        shared_key
+        rivals.count() < shared.own_alerts_max
     }
 
     fn is_message_due(&self, key: &str, urgent: bool, has_news: bool, now: Monotonic) -> bool {
@@ -275,7 +291,7 @@ impl AlertTracker {
             message: message.clone(),
             at: now,
             is_shared: false,
-            overflow_key: shared.as_ref().map(|shared| shared.key.clone()),
+            shared_key: shared.as_ref().map(|shared| shared.key.clone()),
         };
         self.send(sent, &[key.to_owned()], publisher);
     }
@@ -321,7 +337,7 @@ impl AlertTracker {
             },
             at: now,
             is_shared: true,
-            overflow_key: None,
+            shared_key: None,
         };
         self.send(sent, &members, publisher);
     }
@@ -329,7 +345,10 @@ impl AlertTracker {
     fn send(&mut self, sent: SentAlert, members: &[String], publisher: &AlertPublisher<'_>) {
         for member in members {
             if let Some(problem) = self.problems.get_mut(member) {
-                problem.reported = Some((problem.latest.variant.clone(), problem.latest.count));
+                problem.reported = Some(Reported {
+                    variant: problem.latest.variant.clone(),
+                    count: problem.latest.count,
+                });
             }
         }
         publisher.dispatcher.publish(sent.message.clone());

@@ -142,6 +142,20 @@ fn the_alert_about_unserved_jobs_ends_only_when_they_are_served() {
 }
 
 #[test]
+fn the_alert_that_jobs_lack_a_runner_stays_open_when_they_fall_due() {
+    let mut reporter = Reporter::new(30, 60);
+    let marks = (0..5).map(|check| {
+        let builder = TestSnapshotBuilder::without_runners();
+        let builder = match check {
+            0 | 1 => builder.scheduled("k", 1),
+            _ => builder.overdue(1, check * 60_000),
+        };
+        reporter.read(builder).mark("no_runner/")
+    });
+    assert_eq!(String::from_iter(marks), ".!!!!");
+}
+
+#[test]
 fn an_expired_job_alerts_after_a_minute_however_long_alert_after_is() {
     let mut reporter = Reporter::new(3_600, 60);
     let expired = || TestSnapshotBuilder::new().expired_after_failure(0, 1);
