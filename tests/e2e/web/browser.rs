@@ -386,6 +386,12 @@ fn queues_are_paused_and_resumed(browser: &HeadlessBrowser, api: &ApiClient) {
     browser.open("/");
     browser.press_and_load("Pause mail");
     browser.wait_until("the queue is paused", is_paused);
+
+    // After Back, the same button is no repeat.
+    assert_eq!(api.post("/v1/queues/mail/resume", "").status, 200);
+    browser.load_by("Back", || drop(browser.run("history.back()", &[])));
+    browser.press_and_load("Pause mail");
+    browser.wait_until("the queue is paused again", is_paused);
     browser.press_and_load("Resume mail");
     browser.wait_until("the queue is resumed", || !is_paused());
 }

@@ -5,6 +5,7 @@ use hourhand_harness::api::{api_of, runner_with_api};
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::machine::fake_clock::FakeClock;
 use hourhand_harness::test_store::{SqliteFile, StoreKind, on_both_stores};
+use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
     signing_out_ends_only_that_session_on_every_runner
@@ -54,4 +55,26 @@ fn a_session_expires_after_seven_days() {
     assert_eq!(browser.get("/jobs").status, 200);
     clock.set(7 * DAY_S + 1);
     assert_eq!(browser.get("/jobs").status, 401);
+}
+
+#[test]
+fn an_outage_does_not_revive_a_session() {
+    let mut store = StoreKind::Redis.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let (_runner, api) = runner_with_api(&here, &["--spool"]);
+    let browser = Browser::sign_in(&api);
+    let form = browser.get("/new-job").text;
+    assert_eq!(browser.send("POST", "/sign-out", Some("")).status, 303);
+
+    store.begin_outage();
+    eventually("the overview shows the outage", || {
+        (!browser.get("/").text.contains("be checked")).then_some(())
+    });
+    let sent = browser.submit_from(&form, "/new-job", "kind=mail", &[]);
+    for answer in [browser.get("/new-job"), sent] {
+        assert!(
+            answer.status == 503 && answer.text.contains("be checked"),
+            "{answer:?}"
+        );
+    }
 }

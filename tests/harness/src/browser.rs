@@ -23,10 +23,11 @@ const BY_LABEL: &str = "
     const parts = Array.from(document.querySelectorAll('button, a, summary, label'));
     return parts.find((part) => part.checkVisibility({ visibilityProperty: true }) && name(part) === arguments[0]) || null;";
 
-/// Sends the next form a second time, just before the browser does.
-const SEND_TWICE: &str = "
+/// Sends the next form a second time, just before the browser does, and with the line ends that a browser sends.
+const SEND_TWICE: &str = r"
     document.addEventListener('submit', ({ target: form, submitter }) => {
-        const body = new URLSearchParams(new FormData(form, submitter));
+        const fields = Array.from(new FormData(form, submitter), ([name, value]) => [name, value.replace(/\r?\n/g, '\r\n')]);
+        const body = new URLSearchParams(fields);
         if (body.has('form')) fetch(form.getAttribute('action'), { method: 'POST', body, redirect: 'manual', keepalive: true });
     }, { once: true });";
 
@@ -230,8 +231,9 @@ impl HeadlessBrowser {
         }
     }
 
+    /// Runs `navigate`, and waits for a newly loaded page.
     #[track_caller]
-    fn load_by(&self, cause: &str, navigate: impl FnOnce()) {
+    pub fn load_by(&self, cause: &str, navigate: impl FnOnce()) {
         self.run("window.isOld = true", &[]);
         navigate();
 

@@ -56,7 +56,7 @@ pub(super) async fn submit(
         match wait_for_turn(&*store, key).await {
             Ok(Some(earlier_answer)) => return earlier_answer,
             Ok(None) => {}
-            // A full store must still take deletes, and during an outage a new job goes to the spool.
+            // A full store must still take deletes.
             Err(error) => tracing::debug!(%error, "cannot record a form"),
         }
 

@@ -179,6 +179,9 @@ async fn check_and_run_page(
         }
         Err(error) => return Err(error),
     };
+    if is_post || page.path != "/" {
+        viewer.require_checked()?;
+    }
     let access = if is_post {
         page.access_to_submit()
     } else {

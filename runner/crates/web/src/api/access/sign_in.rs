@@ -70,6 +70,8 @@ pub(crate) struct BrowserSession {
     secret: String,
     /// When the cookie expires, in milliseconds since 1970.
     until_ms: u64,
+    /// Whether the store has confirmed that it hasn't signed out.
+    is_checked: bool,
     /// Every form must send this value back. It proves the session, and differs for each loaded page.
     pub(crate) form_key: String,
 }
@@ -285,11 +287,16 @@ impl ApiState {
             form_key: sign_for_session(&secret, "form", &random_text(NONCE_LEN)?),
             secret,
             until_ms,
+            is_checked: false,
         };
-        if session.has_signed_out(&backend).await? {
-            return Err(refused(ENDED));
+        match session.has_signed_out(&backend).await? {
+            Some(true) => Err(refused(ENDED)),
+            Some(false) => Ok(BrowserSession {
+                is_checked: true,
+                ..session
+            }),
+            None => Ok(session),
         }
-        Ok(session)
     }
 
     /// This machine's signature of a cookie; `None` without a token of this machine's user.

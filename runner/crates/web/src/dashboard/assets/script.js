@@ -254,6 +254,11 @@ document.addEventListener("click", async (event) => {
 
 let formKey = "";
 
+// A page that Back restores has a used key, so its next action would count as a repeat.
+addEventListener("pageshow", (event) => {
+  if (event.persisted) location.reload();
+});
+
 /** Shows what needs this script, and counts again. @param {ParentNode} root */
 function prepare(root) {
   // The server recognises a double click by this key, so an update between the two clicks must not change it.

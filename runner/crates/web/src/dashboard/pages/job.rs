@@ -372,7 +372,9 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
     let mut shown = view.clone();
     redact_job(&mut shown, request.caller());
     let is_unchanged = request.has_fingerprint(&ShownItemFingerprint::for_job_page(&shown))
-        || action == "save" && request.has_fingerprint(&ShownItemFingerprint::for_payload(&shown));
+        || action == "save"
+            && !view.state.is_finished()
+            && request.has_fingerprint(&ShownItemFingerprint::for_payload(&shown));
     if !is_unchanged {
         let id = &job_ref.id;
         let state = view.state_word();

@@ -14,6 +14,7 @@ use crate::api::{ApiError, StoreWithCaches};
 
 /// How long a page waits for a store that is known to be unavailable.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(200);
+const UNCHECKED: &str = "the store is unavailable, so this sign-in can't be checked: try again";
 
 impl BrowserSession {
     /// Ends the session on every runner.
@@ -35,23 +36,37 @@ impl BrowserSession {
         ))
     }
 
+    /// `None` during a known outage, which an operator needs to see.
+    ///
     /// # Errors
-    /// When the store fails, unless its outage is known. Pages then show only that outage, which an operator needs to see.
-    pub(super) async fn has_signed_out(&self, backend: &StoreWithCaches) -> Result<bool, ApiError> {
+    /// When the store fails otherwise.
+    pub(super) async fn has_signed_out(
+        &self,
+        backend: &StoreWithCaches,
+    ) -> Result<Option<bool>, ApiError> {
         let is_listed = self.is_listed(&*backend.store);
         if backend.health_cache.latest().await.reading.is_none() {
-            return Ok(matches!(
-                timeout(OUTAGE_TIMEOUT, is_listed).await,
-                Ok(Ok(true))
-            ));
+            return Ok(timeout(OUTAGE_TIMEOUT, is_listed)
+                .await
+                .ok()
+                .and_then(Result::ok));
         }
 
         // The error can contain the address of the store.
-        is_listed.await.map_err(|_| {
-            ApiError::unavailable(
-                "the store is unavailable, so this sign-in can't be checked: try again",
-            )
-        })
+        is_listed
+            .await
+            .map(Some)
+            .map_err(|_| ApiError::unavailable(UNCHECKED))
+    }
+
+    /// # Errors
+    /// When the session may have ended. It may then see only the overview, which shows the outage.
+    pub(crate) fn require_checked(&self) -> Result<(), ApiError> {
+        if self.is_checked {
+            Ok(())
+        } else {
+            Err(ApiError::unavailable(UNCHECKED))
+        }
     }
 
     async fn is_listed(&self, store: &dyn HandlerStateStore) -> Result<bool, StoreError> {
