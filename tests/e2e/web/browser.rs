@@ -620,9 +620,10 @@ fn dead_letters_are_changed_by_error(
     assert_eq!((state(api, "s"), retries(api, "s")), ("dead".to_owned(), 0));
 
     // It can't go on as long as the store can't be written to.
-    browser.open("/dead");
     store.begin_outage();
-    browser.press_and_load("Retry it");
+    let begun = api.post("/v1/bulk?action=retry&state=dead&wait=0", "");
+    assert_eq!(begun.status, 202, "{begun:?}");
+    browser.open("/jobs");
     browser.press_and_load("Stop");
     store.end_outage();
     browser.shows(".bulk", "stopped");

@@ -43,6 +43,11 @@ pub(super) async fn submit(
 ) -> Result<BufferedHttpResponse, ApiError> {
     let store = request.store()?.store.clone();
     let operator = request.caller().operator_name();
+    // Stopping a bulk change is safe to repeat, and must not wait for the store that the change keeps busy.
+    if request.field("action") == Some("stop") {
+        return actions::run_and_record(&*store, &operator, action(request)).await;
+    }
+
     // The fields include the key of the loaded page. The query can change on the way to a runner.
     let hash = hex::encode(Sha256::digest(format!(
         "{} {:?} {:?}",
@@ -57,7 +62,8 @@ pub(super) async fn submit(
             Ok(Some(earlier_answer)) => return earlier_answer,
             Ok(None) => {}
             // A full store must still take deletes.
-            Err(error) => tracing::debug!(%error, "cannot record a form"),
+            Err(StoreError::Full(error)) => tracing::debug!(error, "cannot record a form"),
+            Err(error) => return Err(error.into()),
         }
 
         let answer = actions::run_and_record(&*store, &operator, action(request)).await;
