@@ -370,6 +370,25 @@ fn an_open_page_ends_when_another_tab_signs_out() {
     browser.shows("h1", "Sign in");
 }
 
+#[test]
+fn after_back_the_same_button_is_no_repeat() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    here.ok(&["enqueue", "mail"]);
+    let (_runner, api) = runner_with_api(&here, &[]);
+    let Some(browser) = HeadlessBrowser::start(&api) else {
+        return;
+    };
+    let is_paused = || here.json(&["queue", "show", "mail"])["paused"] == true;
+
+    browser.press_and_load("Pause mail");
+    assert!(is_paused());
+    here.ok(&["queue", "resume", "mail"]);
+    browser.load_by("Back", || drop(browser.run("history.back()", &[])));
+    browser.press_and_load("Pause mail");
+    assert!(is_paused());
+}
+
 fn queues_are_paused_and_resumed(browser: &HeadlessBrowser, api: &ApiClient) {
     enqueue(
         api,
@@ -386,12 +405,6 @@ fn queues_are_paused_and_resumed(browser: &HeadlessBrowser, api: &ApiClient) {
     browser.open("/");
     browser.press_and_load("Pause mail");
     browser.wait_until("the queue is paused", is_paused);
-
-    // After Back, the same button is no repeat.
-    assert_eq!(api.post("/v1/queues/mail/resume", "").status, 200);
-    browser.load_by("Back", || drop(browser.run("history.back()", &[])));
-    browser.press_and_load("Pause mail");
-    browser.wait_until("the queue is paused again", is_paused);
     browser.press_and_load("Resume mail");
     browser.wait_until("the queue is resumed", || !is_paused());
 }
