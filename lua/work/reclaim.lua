@@ -5,8 +5,8 @@
 -- ARGV  lanes; retention of dead letters, then of cancelled jobs, five arguments each; the last known beat of the
 --       sessions (0 for none), or ''; then for each lease: lane, record id, session, token, 1 if its kind has receipts,
 --       what the loss costs it: crash (and an attempt), attempt or nothing
--- Returns { ready, dead, cancelled, stale }, counts. A lease is also stale if its session has another beat by
---       now.
+-- Returns { ready, dead, cancelled, stale, lost }: four counts, and the positions of the leases that have lost an
+--       attempt. A lease is also stale if its session has another beat by now.
 --
 -- A job that ran gets a crash on its record, unless its runner was stopping. It goes back to its place, or to the dead letters after the third crash or
 -- the last attempt. A job that has not started goes back unchanged. A job that an operator has cancelled
@@ -70,6 +70,7 @@ local function drop_progress_of_others(lease)
   end
 end
 
+-- Returns whether the loss uses an attempt.
 local function reclaim(lease, lane, past, recall, has_receipts, cost)
   hdel(KEY.running, lease.rid)
   hdel(KEY.recalls, lease.rid)
@@ -123,8 +124,10 @@ local function reclaim(lease, lane, past, recall, has_receipts, cost)
   if started and kept then
     drop_progress_of_others(lease)
   end
+  return uses_attempt
 end
 
+local lost = {}
 for n, rid in ipairs(rids) do
   local item = items[n]
   local lease = leases[n] and lease_parse(rid, leases[n])
@@ -132,7 +135,9 @@ for n, rid in ipairs(rids) do
   if lease and not seen[rid] and lease.session == item.session and lease.token == item.token
     and lease.queue == lane.queue and lease.kind == lane.kind and is_silent(lease.session) then
     seen[rid] = true
-    reclaim(lease, lane, pasts[n] and past_parse(pasts[n]), recalls[n], item.has_receipts, item.cost)
+    if reclaim(lease, lane, pasts[n] and past_parse(pasts[n]), recalls[n], item.has_receipts, item.cost) then
+      lost[#lost + 1] = n
+    end
   else
     stale = stale + 1
   end
@@ -142,4 +147,4 @@ flush()
 drop_empty_holders(held_by)
 retain()
 publish_heads()
-return { ready, dead, cancelled, stale }
+return { ready, dead, cancelled, stale, lost }

@@ -357,6 +357,7 @@ pub fn settlement(job: &ClaimedJob, outcome: Outcome) -> Settlement {
         lateness_us: 250,
         runner: "host:1".to_owned(),
         handler: "0123456789ab".to_owned(),
+        version: None,
         note: None,
         completion: CompletionNote::default(),
         steps_summary: None,
@@ -453,4 +454,9 @@ pub fn with_doubt(claimed: &ClaimedJob, outcome: Outcome, is_unconfirmed: bool) 
     let mut settlement = settlement(claimed, outcome);
     settlement.marks.set(Mark::Unconfirmed, is_unconfirmed);
     settlement
+}
+
+/// The lost attempts of a reclaim, if all are of the kind `a`.
+pub fn attempts_of_a(count: u64) -> std::collections::BTreeMap<Name, u64> {
+    [(Name::new("a").expect("a name"), count)].into()
 }

@@ -18,6 +18,7 @@ pub(crate) mod retention_policy;
 pub(crate) mod runner_state;
 pub(crate) mod sent_so_far;
 pub(crate) mod served;
+pub(crate) mod session_id;
 pub(crate) mod shutdown;
 pub(crate) mod slot_reserve;
 

@@ -19,7 +19,7 @@ use crate::liveness::contact::StoreContactTracker;
 use crate::liveness::heartbeat::HeartbeatSender;
 use crate::liveness::session::RunnerSession;
 use crate::liveness::store_handle::StoreHandle;
-use crate::process::starting::{self, RunnerStartupResult};
+use crate::process::starting::RunnerStartupResult;
 use crate::process::stopping::GracefulShutdown;
 use crate::run::executor::JobExecutor;
 use crate::run::executor_pool::ExecutorPool;
@@ -28,6 +28,7 @@ use crate::shared::in_flight::InFlightJobs;
 use crate::shared::lane_watcher::DueLaneWatcher;
 use crate::shared::runner_state::SharedRunnerState;
 use crate::shared::served::ServedHandlers;
+use crate::shared::session_id::new_session_id;
 use crate::shared::shutdown::ShutdownSignal;
 use crate::upkeep::session_lock::SessionFileLock;
 
@@ -64,7 +65,7 @@ impl RunnerComponents {
         } = started;
 
         let session = RunnerSession::new(
-            starting::new_session_id()?,
+            new_session_id()?,
             settings.name.clone(),
             StoreContactTracker::new(settings.lease),
         );

@@ -70,7 +70,11 @@ pub fn interval_start(minute: u64) -> u64 {
 pub fn total_outcomes(kinds: &[KindMinuteCounts]) -> u64 {
     kinds
         .iter()
-        .flat_map(|kind| kind.outcomes.into_iter().chain([kind.steps, kind.events]))
+        .flat_map(|kind| {
+            kind.outcomes
+                .into_iter()
+                .chain([kind.steps, kind.events, kind.lost])
+        })
         .fold(0, u64::saturating_add)
 }
 
@@ -120,7 +124,7 @@ pub async fn roll_up_minutes(store: &dyn Store, since_minute: u64) -> Result<boo
 
 /// The text of an interval. If not all kinds fit, those with most failures stay, then those with most attempts.
 fn encode_interval(minute: u64, mut kinds: Vec<KindMinuteCounts>) -> String {
-    kinds.sort_by_key(|kind| Reverse((kind.failed(), kind.runs())));
+    kinds.sort_by_key(|kind| Reverse((kind.failed_or_lost(), kind.runs())));
 
     let mut text = String::new();
     let mut others = None;

@@ -36,6 +36,8 @@ pub struct Handler {
     pub name: String,
     /// Its module and manifest.
     pub version: HandlerVersionHashes,
+    /// The [full name](HandlerVersionHashes::full_name) of that version.
+    pub version_name: Arc<str>,
     /// The first 12 hex digits of [`sha256`](Self::sha256), as records of runs keep them.
     pub hash: String,
     /// The hash of the module: 64 hex digits.
@@ -104,6 +106,7 @@ impl Handler {
             file: path.to_owned(),
             name: served_stem(&stem_of(path)).to_owned(),
             version: version.key(),
+            version_name: version.key().full_name().into(),
             hash: sha256.chars().take(SHORT_HASH_LEN).collect(),
             sha256,
             module: Arc::clone(module),

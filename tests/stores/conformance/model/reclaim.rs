@@ -28,7 +28,13 @@ impl StoreModel {
                 continue;
             };
 
-            match self.reclaim_one(&key, lost, now)? {
+            let failed_before = self.totals.entry(key.0.clone()).or_default().failed;
+            let end = self.reclaim_one(&key, lost, now)?;
+            if self.totals[&key.0].failed > failed_before {
+                expected.count_lost_attempt(&listed.lane);
+            }
+
+            match end {
                 None => expected.ready += 1,
                 Some(JobState::Dead) => {
                     self.finish(&key, JobState::Dead, retention, None, now);

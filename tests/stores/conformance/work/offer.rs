@@ -491,6 +491,7 @@ pub async fn a_lease_that_is_put_back_brings_its_crashes<B: Fixture>(fixture: B)
                 .await,
             Ok(ReclaimCounts {
                 ready: 1,
+                lost_attempts: attempts_of_a(1),
                 ..ReclaimCounts::default()
             })
         );
@@ -741,6 +742,7 @@ pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
         store.reclaim(&crashed, None, KEEP, CRASHED).await,
         Ok(ReclaimCounts {
             ready: 1,
+            lost_attempts: attempts_of_a(1),
             ..ReclaimCounts::default()
         })
     );

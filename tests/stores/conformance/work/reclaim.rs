@@ -103,6 +103,7 @@ pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B)
         reclaim_all(store).await,
         ReclaimCounts {
             ready: 2,
+            lost_attempts: attempts_of_a(2),
             ..ReclaimCounts::default()
         }
     );
@@ -182,6 +183,7 @@ pub async fn a_session_that_is_back_keeps_its_jobs<B: Fixture>(fixture: B) {
     let beat = hand.heartbeat().await.beat;
     let taken = Ok(ReclaimCounts {
         ready: 1,
+        lost_attempts: attempts_of_a(1),
         ..ReclaimCounts::default()
     });
     assert_eq!(store.reclaim(&held, Some(beat), KEEP, CRASHED).await, taken);
@@ -271,6 +273,7 @@ pub async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: B) {
         reclaim_all(store).await,
         ReclaimCounts {
             dead: 1,
+            lost_attempts: attempts_of_a(1),
             ..ReclaimCounts::default()
         }
     );
@@ -399,6 +402,7 @@ pub async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
             reclaim_all(store).await,
             ReclaimCounts {
                 ready: 1,
+                lost_attempts: attempts_of_a(1),
                 ..ReclaimCounts::default()
             }
         );
@@ -500,6 +504,7 @@ pub async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
         reclaim_all(store).await,
         ReclaimCounts {
             cancelled: 1,
+            lost_attempts: attempts_of_a(1),
             ..ReclaimCounts::default()
         }
     );

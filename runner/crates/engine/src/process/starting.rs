@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use hourhand_config::{RunnerSettings, setup};
-use hourhand_core::hex;
 use hourhand_fleet::events;
 use hourhand_handlers::manifest::RuntimeOperatorSettings;
 use hourhand_handlers::{
@@ -218,13 +217,4 @@ async fn reclaim_sessions(
         }
     }
     Ok(())
-}
-
-/// A new, random session id.
-pub(crate) fn new_session_id() -> anyhow::Result<SessionId> {
-    let mut bytes = [0u8; 12];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| anyhow::anyhow!("no randomness from the system: {error}"))?;
-    let text = hex::encode(bytes);
-    Ok(SessionId(text.into()))
 }

@@ -263,6 +263,7 @@ pub(crate) fn build_attempt_details(
         lateness_us: started_us.saturating_sub(asked_ms.saturating_mul(1_000)),
         runner: executor.session.runner_name.clone(),
         handler: handler.hash.clone(),
+        version: Some(Arc::clone(&handler.version_name)),
         ..AttemptDetails::default()
     }
 }

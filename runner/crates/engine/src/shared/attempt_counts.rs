@@ -81,8 +81,9 @@ impl AttemptCountReporter {
         for (settlement, answer) in settlements.iter().zip(answers) {
             if *answer != SettleReply::Stale {
                 let kind = settlement.lane.served_kind();
-                let handler = settlement.run.as_ref().map_or("", |run| &run.handler);
-                unreported.update(minute, &kind, handler, |counts| {
+                let run = settlement.run.as_ref();
+                let version = run.and_then(|run| run.version.as_deref());
+                unreported.update(minute, &kind, version.unwrap_or_default(), |counts| {
                     counts.settled(settlement, *answer);
                     match settlement.outcome {
                         Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
@@ -101,7 +102,7 @@ impl AttemptCountReporter {
         self.arrived.notify_one();
     }
 
-    /// Changes the counts of a minute and kind that are kept under `name`, in place of a handler's hash.
+    /// Changes the counts of a minute and kind that are kept under `name`, in place of a version's name.
     pub(crate) fn update(
         &self,
         minute: u64,
@@ -325,6 +326,7 @@ mod tests {
             lateness_us: 7,
             runner: String::new(),
             handler: handler.to_owned(),
+            version: Some(handler.into()),
             note: None,
             completion: CompletionNote::default(),
             steps_summary: None,

@@ -367,6 +367,7 @@ impl WorkflowStepDriver {
     fn completed_settlement(&self, delivery: EventDeliveryResult) -> Settlement {
         let details = AttemptDetails {
             handler: String::new(),
+            version: None,
             ..self.attempt_details()
         };
         let result = format!("\"{delivery}\"").into();

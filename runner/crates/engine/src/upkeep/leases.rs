@@ -2,16 +2,19 @@
 
 use std::collections::HashSet;
 
+use hourhand_core::names::Name;
 use hourhand_fleet::events::{FleetEventRecord, FleetEventType};
 use hourhand_store::{
-    BATCH_MAX, ListedLease, Page, QueueSelection, ReclaimJobs, Retention, SessionId,
-    SessionSnapshot, SettleJobs, Settlement, Store, StoreError,
+    BATCH_MAX, KindMinuteCounts, ListedLease, MinuteCountStore, Page, QueueSelection,
+    ReclaimCounts, ReclaimJobs, Retention, SessionId, SessionSnapshot, SettleJobs, Settlement,
+    Store, StoreError,
 };
 use hourhand_telemetry::metrics::RunnerMetrics;
 
 use crate::settle::dead_letters::log_lost_jobs;
 use crate::shared::retention_policy::RetentionPolicy;
 use crate::shared::served::ServedHandlers;
+use crate::shared::session_id::new_session_id;
 
 /// Every lease in the store, page by page. Bounded by the slots of the fleet.
 pub(crate) async fn list_all(store: &dyn ReclaimJobs) -> Result<Vec<ListedLease>, StoreError> {
@@ -93,6 +96,9 @@ pub(crate) async fn reclaim_session(
             "reclaimed jobs of a lost runner"
         );
         log_lost_jobs(store, batch, counts.dead, since_ms).await;
+        if let Err(error) = report_lost_attempts(store, &counts, since_ms / 60_000).await {
+            tracing::debug!(%error, "cannot report counts of attempts");
+        }
     }
 
     let sessions = store.sessions().await?;
@@ -105,6 +111,27 @@ pub(crate) async fn reclaim_session(
         }
         _ => Ok(None),
     }
+}
+
+/// Adds the attempts that a reclaim has found lost to the counts of this minute.
+async fn report_lost_attempts(
+    store: &dyn MinuteCountStore,
+    reclaimed: &ReclaimCounts,
+    minute: u64,
+) -> anyhow::Result<()> {
+    let to_counts = |(kind, &lost): (&Name, &u64)| KindMinuteCounts {
+        lost,
+        ..KindMinuteCounts::new(minute, kind.as_str(), "")
+    };
+    let counts: Vec<_> = reclaimed.lost_attempts.iter().map(to_counts).collect();
+
+    if !counts.is_empty() {
+        // A reporter of its own, because a starting runner reclaims before it has a session.
+        store
+            .add_minute_counts(&new_session_id()?, 1, &counts)
+            .await?;
+    }
+    Ok(())
 }
 
 /// `None` for a runner that was stopping anyway.

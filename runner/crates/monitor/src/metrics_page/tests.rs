@@ -101,6 +101,7 @@ fn run_details(lateness_us: u64) -> AttemptDetails {
         lateness_us,
         runner: "r".to_owned(),
         handler: "0".to_owned(),
+        version: None,
         note: None,
         completion: CompletionNote::default(),
         steps_summary: None,

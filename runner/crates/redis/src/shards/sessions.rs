@@ -341,6 +341,9 @@ impl ReclaimJobs for ClusterStore {
             total.dead += reclaimed.dead;
             total.cancelled += reclaimed.cancelled;
             total.stale += reclaimed.stale;
+            for (kind, attempts) in reclaimed.lost_attempts {
+                *total.lost_attempts.entry(kind).or_default() += attempts;
+            }
         }
         Ok(total)
     }

@@ -82,12 +82,20 @@ impl ReclaimJobs for RedisStore {
             .await?;
 
         let mut items = ArrayReplyReader::new(reply)?;
-        Ok(ReclaimCounts {
+        let mut counts = ReclaimCounts {
             ready: items.next_number()?,
             dead: items.next_number()?,
             cancelled: items.next_number()?,
             stale: items.next_number()?,
-        })
+            ..ReclaimCounts::default()
+        };
+
+        let mut positions = items.next_list()?;
+        while !positions.is_empty() {
+            let position: usize = positions.next_number()?;
+            counts.count_lost_attempt(&leases[position - 1].lane);
+        }
+        Ok(counts)
     }
 }
 

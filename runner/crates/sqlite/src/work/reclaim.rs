@@ -141,17 +141,18 @@ impl<'a> LeaseReclaimer<'a> {
             self.counts.stale += 1;
             return Ok(());
         };
-        self.requeue_or_end_job(&lease, &job, lost.has_receipts(listed), lost.cost(listed))
+        self.requeue_or_end_job(listed, &lease, &job, lost)
     }
 
     fn requeue_or_end_job(
         &mut self,
+        listed: &ListedLease,
         lease: &LeaseRow,
         job: &JobRow,
-        has_receipts: bool,
-        cost: LossCost,
+        lost_runner: &LostRunner,
     ) -> Result<(), StoreError> {
         let tx = self.tx;
+        let cost = lost_runner.cost(listed);
         let mut past = job.past_or_from_lease(lease);
         past.last_settled_lease = None;
         past.max_attempts = lease.max_attempts;
@@ -160,7 +161,7 @@ impl<'a> LeaseReclaimer<'a> {
         let runner = runner_name(tx, &lease.session)?;
         let lost = LeaseOfLostRunner {
             cost,
-            ..lease.to_lost_lease(&runner, has_receipts)
+            ..lease.to_lost_lease(&runner, lost_runner.has_receipts(listed))
         };
         let ReclaimDecision {
             attempt,
@@ -176,6 +177,7 @@ impl<'a> LeaseReclaimer<'a> {
         if let Some(attempt) = attempt {
             past.attempt = attempt;
             if cost != LossCost::Nothing {
+                self.counts.count_lost_attempt(&listed.lane);
                 tx.exec(
                     "UPDATE queues SET failed = failed + 1 WHERE queue = ?1",
                     [job.queue],

@@ -84,8 +84,8 @@ pub const REPORT_MAX: usize = 1_000;
 /// session would count twice.
 pub const REPORTERS_MAX: usize = 1_000;
 
-/// Digits of a hash that name a handler.
-const HANDLER_DIGITS: usize = 12;
+/// Digits of each hash in the name of a version.
+const HASH_DIGITS: usize = 12;
 
 /// The counts of one kind and handler version in one minute.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -94,8 +94,8 @@ pub struct KindMinuteCounts {
     pub minute: u64,
     /// The kind, or [`OTHERS`].
     pub kind: String,
-    /// First 12 hex digits of the sha256 of the module. Empty for jobs that ended without a run,
-    /// and for [`OTHERS`]. For canary counts it is a shorter label instead: see
+    /// The name of the version: the hashes of its module and its manifest. Empty for jobs that ended without a run,
+    /// for lost attempts, and for [`OTHERS`]. For canary counts it is a shorter label instead: see
     /// [`is_of_canary`](Self::is_of_canary).
     pub handler: String,
     /// Numbers of outcomes, in the order of [`OUTCOMES`].
@@ -104,6 +104,8 @@ pub struct KindMinuteCounts {
     pub steps: u64,
     /// How many jobs of events completed.
     pub events: u64,
+    /// How many attempts were lost with their runner. They have no outcome and no duration.
+    pub lost: u64,
     /// How many jobs expired.
     pub expired: u64,
     /// How many of the expired jobs had a failed attempt.
@@ -176,7 +178,7 @@ impl KindMinuteCounts {
 
     /// Whether these are runs that were counted a second time, for a canary. Charts leave them out.
     pub fn is_of_canary(&self) -> bool {
-        (1..HANDLER_DIGITS).contains(&self.handler.len())
+        (1..HASH_DIGITS).contains(&self.handler.len())
     }
 
     /// Counts the start or the end of a run for a canary.
@@ -221,6 +223,17 @@ impl KindMinuteCounts {
         retry.saturating_add(dead)
     }
 
+    /// How many attempts there were, including those that were lost with their runner.
+    pub fn attempts(&self) -> u64 {
+        self.runs().saturating_add(self.lost)
+    }
+
+    /// How many attempts failed, or were lost with their runner. The verdict reports a lost runner by itself, so it
+    /// counts only [`failed`](Self::failed).
+    pub fn failed_or_lost(&self) -> u64 {
+        self.failed().saturating_add(self.lost)
+    }
+
     /// How many jobs completed.
     pub fn completed(&self) -> u64 {
         self.outcomes[0]
@@ -254,6 +267,7 @@ impl KindMinuteCounts {
     pub fn add(&mut self, other: &Self) {
         self.steps = self.steps.saturating_add(other.steps);
         self.events = self.events.saturating_add(other.events);
+        self.lost = self.lost.saturating_add(other.lost);
         self.expired = self.expired.saturating_add(other.expired);
         self.expired_after_failure = self
             .expired_after_failure
@@ -370,11 +384,12 @@ pub fn check_counts(session: &SessionId, counts: &[KindMinuteCounts]) -> Result<
             Name::new(kind).map_err(|error| StoreError::Invalid(error.to_string()))?;
         }
 
-        let is_valid_handler = handler.len() <= HANDLER_DIGITS
-            && handler.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        if !is_valid_handler {
+        let is_valid_hash = |hash: &str| {
+            hash.len() <= HASH_DIGITS && hash.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        };
+        if !handler.splitn(2, '+').all(is_valid_hash) {
             return Err(StoreError::Invalid(format!(
-                "invalid handler {handler:?}: expected 12 hex digits"
+                "invalid handler {handler:?}: expected one or two hashes of 12 hex digits"
             )));
         }
     }

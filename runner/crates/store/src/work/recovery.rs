@@ -14,7 +14,7 @@
 //!
 //! A job that may have committed doesn't end here. It returns to its lane with a mark, and a runner looks for its receipt first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hourhand_core::job::{CRASHES_MAX, JobMarks, JobState, Mark};
 
@@ -88,6 +88,16 @@ pub struct ReclaimCounts {
     pub cancelled: u64,
     /// Leases that the session no longer had: nothing changed.
     pub stale: u64,
+    /// The attempts that the loss has used, by served kind.
+    pub lost_attempts: BTreeMap<Name, u64>,
+}
+
+impl ReclaimCounts {
+    /// Counts an attempt that was lost in this lane.
+    pub fn count_lost_attempt(&mut self, lane: &Lane) {
+        let kind = lane.served_kind().into_owned();
+        *self.lost_attempts.entry(kind).or_default() += 1;
+    }
 }
 
 /// The store's answer when a runner offers one of its in-flight jobs for restoring.

@@ -1,5 +1,7 @@
 //! What a runner writes about a claimed job after its run, and the answer.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::effects::HandlerEffects;
@@ -150,6 +152,8 @@ pub struct AttemptDetails {
     pub runner: String,
     /// First 12 hex digits of the sha256 of the module. Empty for the completion of an event.
     pub handler: String,
+    /// The name of its module with its manifest, under which the attempt is counted. `None` for the completion of an event.
+    pub version: Option<Arc<str>>,
     /// What the job waits for after a snooze or a release, or the name of a step.
     pub note: Option<String>,
     /// Whether a run that ends in a snooze or a release doesn't count as a start: its handler has not run, or has found its

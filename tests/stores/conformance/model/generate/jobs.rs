@@ -343,6 +343,7 @@ fn random_attempt(
         lateness_us: random.below(100_000) as u64,
         runner: crate::fixture::info(&listed.lease.session).name,
         handler: format!("{:012x}", random.below(1 << 20)),
+        version: None,
         note: None,
         completion: CompletionNote::default(),
         steps_summary: None,

@@ -174,6 +174,7 @@ async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
         lateness_us: 0,
         runner: "model".to_owned(),
         handler: "0123456789ab".to_owned(),
+        version: None,
         note: None,
         completion: CompletionNote::default(),
         steps_summary: None,

@@ -20,6 +20,7 @@ const NO_HANDLER: &str = "-";
 // Indexes in the tail. From `EXPIRED` on, they are buckets of memory above 8 GiB, which no run reaches.
 pub(crate) const STEPS: usize = 0;
 pub(crate) const EVENTS: usize = 1;
+const LOST: usize = 2;
 pub(crate) const EXPIRED: usize = FINE_BUCKETS + 24;
 pub(crate) const EXPIRED_AFTER_FAILURE: usize = FINE_BUCKETS + 25;
 pub(crate) const FIRST_REASON: usize = FINE_BUCKETS + 26;
@@ -83,7 +84,7 @@ pub(super) fn parse_line(minute: u64, line: &str) -> Option<KindMinuteCounts> {
     }
 
     let flat = tail.as_flattened();
-    let mut fields = flat[STEPS..=EVENTS].iter().chain(&flat[EXPIRED..]);
+    let mut fields = flat[STEPS..=LOST].iter().chain(&flat[EXPIRED..]);
     if counts.is_of_canary() || fields.any(|count| *count > 0) {
         decode_tail(&mut counts, tail);
     }
@@ -96,6 +97,7 @@ pub(crate) fn encode_tail(counts: &KindMinuteCounts) -> DurationAndMemoryHistogr
 
     flat[STEPS] = counts.steps;
     flat[EVENTS] = counts.events;
+    flat[LOST] = counts.lost;
     flat[EXPIRED] = counts.expired;
     flat[EXPIRED_AFTER_FAILURE] = counts.expired_after_failure;
     flat[REASONS].copy_from_slice(&counts.failures_by_reason);
@@ -115,6 +117,7 @@ pub(crate) fn decode_tail(counts: &mut KindMinuteCounts, mut tail: DurationAndMe
     let flat = tail.as_flattened_mut();
     counts.steps = take(&mut flat[STEPS]);
     counts.events = take(&mut flat[EVENTS]);
+    counts.lost = take(&mut flat[LOST]);
     counts.expired = take(&mut flat[EXPIRED]);
     counts.expired_after_failure = take(&mut flat[EXPIRED_AFTER_FAILURE]);
     counts.failures_by_reason.copy_from_slice(&flat[REASONS]);
