@@ -264,6 +264,9 @@ impl Schedule {
     }
 }
 
+/// Why a missed slot doesn't run.
+pub const MISSED_REASON: &str = "no runner was there at its time";
+
 /// The source of a schedule's jobs. No request can choose the source of a job.
 pub fn job_source(name: &Name) -> String {
     format!("schedule:{name}")

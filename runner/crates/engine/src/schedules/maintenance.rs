@@ -15,6 +15,7 @@ use hourhand_fleet::events;
 use hourhand_fleet::schedules::error_reason;
 use hourhand_fleet::schedules::skipping::ScheduleBlockedByOverlap;
 use hourhand_fleet::schedules::slot_jobs::{find_piling_up, read_slot_jobs};
+use hourhand_handlers::schedule::MISSED_REASON;
 use hourhand_handlers::schedule::{
     CLOCK_TOLERANCE_MS, ScheduleRecord, ScheduleSlotJobState, job_source, slot_id,
     unattended_period,
@@ -247,16 +248,29 @@ async fn plan_update(
         jobs.retain(|(slot, job)| {
             surplus.contains(slot) && matches!(job, ScheduleSlotJobState::Waiting { .. })
         });
-        let ids = jobs.iter().filter_map(|(slot, _)| slot_id(name, *slot));
-        let to_cancel: Vec<_> = ids
-            .map(|id| JobRef {
-                queue: record.schedule.queue.clone(),
-                id,
-            })
-            .collect();
-        store
-            .change(&to_cancel, JobChange::Cancel(retention), &job_source(name))
-            .await?;
+        let slots = jobs.iter().map(|(slot, _)| *slot);
+        let missed = downtime
+            .map(|downtime| record.missed_slots(stored, &surplus, downtime))
+            .unwrap_or_default();
+        let (missed, overlapping): (Vec<u64>, Vec<u64>) =
+            slots.partition(|slot| missed.contains(slot));
+
+        for (slots, reason) in [
+            (missed, MISSED_REASON),
+            (overlapping, "a later time is due too"),
+        ] {
+            let ids = slots.iter().filter_map(|slot| slot_id(name, *slot));
+            let to_cancel: Vec<_> = ids
+                .map(|id| JobRef {
+                    queue: record.schedule.queue.clone(),
+                    id,
+                })
+                .collect();
+            let by = format!("{}, because {reason}", job_source(name));
+            store
+                .change(&to_cancel, JobChange::Cancel(retention), &by)
+                .await?;
+        }
     }
 
     let unattended = unattended_period(stored.wake_ms, now_ms, downtime);

@@ -12,6 +12,7 @@ use hourhand_core::job::Mark;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{FailureReason, Outcome};
 use hourhand_fleet::schedules::slot_jobs::{find_holder, overlap_applies_to, read_slot_job};
+use hourhand_handlers::schedule::MISSED_REASON;
 use hourhand_handlers::schedule::{
     OverlapLockHolder, OverlapPolicy, ScheduleRecord, ScheduleSlot, ScheduleSlotJobState,
     format_slot,
@@ -202,7 +203,7 @@ impl CronJobStartGate {
             let record = ScheduleRecord::from_stored(&stored)?;
 
             if is_firing && self.is_missed(&stored, &record, job).await? {
-                let message = "no runner was there at its time".to_owned();
+                let message = MISSED_REASON.to_owned();
                 return Ok(Some(Outcome::NotStarted {
                     reason: FailureReason::Expired,
                     message,

@@ -31,6 +31,14 @@ impl SpentSchedulePeriods {
         Some(slot)
     }
 
+    /// Whether this slot fell due without a runner, and was not caught up on. False for a slot that is too old to tell.
+    pub fn was_missed(&self, slot: u64) -> bool {
+        let latest_ms = self.latest_ms();
+        let remembered = latest_ms.saturating_sub(REMEMBERED_MS) + 1..latest_ms;
+
+        remembered.contains(&slot) && !self.contains(slot)
+    }
+
     pub(super) fn contains(&self, slot: u64) -> bool {
         self.end_of_period_containing(slot).is_some()
     }

@@ -412,6 +412,19 @@ fn expressions_have_descriptions_and_warnings() {
             "there is no 02:30 on 2027-03-28 in Europe/Berlin, because clocks go forward: it fires at 03:00",
         ),
         (
+            "2027-03-28 02:30",
+            "Europe/Berlin",
+            "",
+            "there is no 02:30 on 2027-03-28 in Europe/Berlin, because clocks go forward: it fires at 03:30",
+        ),
+        (
+            "2027-10-31 02:30",
+            "Europe/Berlin",
+            "",
+            "02:30 comes twice on 2027-10-31",
+        ),
+        ("2027-10-31T02:30:00+01:00", "Europe/Berlin", "", ""),
+        (
             "30 1 * * *",
             "America/New_York",
             "",

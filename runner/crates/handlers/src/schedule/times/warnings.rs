@@ -2,7 +2,9 @@
 //! files, commands and requests get the same warnings.
 
 use hourhand_util::document::format_duration_ms;
-use jiff::SignedDuration;
+use jiff::civil::DateTime;
+use jiff::tz::AmbiguousOffset;
+use jiff::{SignedDuration, Timestamp};
 
 use super::expression::{
     DAY, HOUR, MINUTE, MONTH, SECOND, WEEKDAY, expand_steps_to_names, weekday_names,
@@ -45,7 +47,8 @@ warnings.extend(uneven_step_warnings(&fields));
                  time of the day, write an expression such as \"0 2 * * *\"",
                 format_duration_ms(interval_s * 1_000)
             )),
-            RecurrenceRule::Every(_) | RecurrenceRule::Once(_) => {}
+            RecurrenceRule::Every(_) => {}
+            RecurrenceRule::Once(at_s) => warnings.extend(self.single_time_warning(*at_s)),
         }
 
         warnings.extend(zones::misleading_name_warning(self.zone()));
@@ -60,6 +63,42 @@ warnings.extend(uneven_step_warnings(&fields));
             return None;
         }
         quartz_weekday_conflict(&fields)
+    }
+
+    /// The warning for a single time without an offset, if a clock change skips or repeats it.
+    fn single_time_warning(&self, at_s: u64) -> Option<String> {
+        if self.text.parse::<Timestamp>().is_ok() {
+            return None;
+        }
+
+        let written: DateTime = self.text.parse().ok()?;
+        match self.zone.to_ambiguous_timestamp(written).offset() {
+            AmbiguousOffset::Unambiguous { .. } => None,
+            AmbiguousOffset::Gap { .. } => {
+                let clock = self.zoned_time(at_s)?.strftime("%H:%M");
+                Some(format!(
+                    "{}: it fires at {clock}",
+                    self.skipped_time(written)
+                ))
+            }
+            AmbiguousOffset::Fold { .. } => Some(format!(
+                "{}: it fires the first time",
+                self.repeated_time(written)
+            )),
+        }
+    }
+
+    fn skipped_time(&self, at: DateTime) -> String {
+        let time = at.strftime("%H:%M on %F");
+        format!(
+            "there is no {time} in {}, because clocks go forward",
+            self.zone()
+        )
+    }
+
+    fn repeated_time(&self, at: DateTime) -> String {
+        let time = at.strftime("%H:%M comes twice on %F");
+        format!("{time} in {}, because clocks go back", self.zone())
     }
 
     /// The next time that a clock change skips or repeats. With `*` in the time, users expect real time.
@@ -100,14 +139,11 @@ warnings.extend(uneven_step_warnings(&fields));
                 continue;
             }
 
-            let day = slot.date();
-            let time = slot.strftime("%H:%M");
-            let zone = self.zone();
             let goes_forward = clock_before < clock_after;
             let fact = if goes_forward {
-                format!("there is no {time} on {day} in {zone}, because clocks go forward")
+                self.skipped_time(slot)
             } else {
-                format!("{time} comes twice on {day} in {zone}, because clocks go back")
+                self.repeated_time(slot)
             };
 
             let step_hint = "as the expression has a step. For fixed times, write a list";
