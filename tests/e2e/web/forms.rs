@@ -137,6 +137,15 @@ fn a_link_of_metadata_selects_only_that_value_and_no_link_forges_a_notice() {
     let question = browser.get(&format!("{link}&all=cancel")).text;
     assert!(question.contains("Cancel 1 job?"), "{question}");
 
+    here.enqueue_all([json!({"kind": "mail", "meta": {"customer": "42", "order": "42"}})]);
+    let both = browser
+        .get(&format!("{link}&meta=order%3D42&all=cancel"))
+        .text;
+    assert!(
+        both.contains("Cancel 1 job?") && both.contains("“customer=42”, metadata “order=42”"),
+        "{both}"
+    );
+
     let forged = browser.get("/jobs?done=00.Call+this+number");
     assert!(
         forged.status == 200 && !forged.text.contains("Call this"),

@@ -122,6 +122,7 @@ impl Site {
                 lateness_us: 0,
                 runner: "test:1".to_owned(),
                 handler: "0123456789ab".to_owned(),
+                version: None,
                 note: None,
                 completion: CompletionNote::default(),
                 steps_summary: None,

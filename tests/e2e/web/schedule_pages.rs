@@ -8,11 +8,13 @@ use serde_json::{Value, json};
 use url::form_urlencoded::Serializer;
 
 use super::dashboard::Browser;
+use hourhand_core::clock::wall_ms;
 use hourhand_harness::api::{ApiResponse, runner_with_api};
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
-use hourhand_harness::test_store::{StoreKind, TestStore, on_one_store};
+use hourhand_harness::test_store::{SqliteFile, StoreKind, TestStore, on_one_store};
 use hourhand_harness::waiting::eventually;
+use hourhand_util::units::rfc3339;
 
 on_one_store! {
     Redis:
@@ -453,4 +455,35 @@ fn forms_enqueue_once_and_replace_no_schedule(on: StoreKind) {
     let form = sender.get("/new-job").text;
     led_to(&send(&sender, &form, "/new-job", &job));
     assert_eq!(send(&sender, &form, "/new-schedule", &schedule).status, 403);
+}
+
+#[test]
+fn missed_times_are_listed_with_their_reason() {
+    let file = SqliteFile::new();
+    let here = Hourhand::patient(&file.url(), &["echo"]);
+    // Only the times of the first ten seconds get their jobs ahead.
+    let end_ms = wall_ms() + 18_000;
+    let until = rfc3339(end_ms / 1_000 * 1_000);
+    here.ok(&[
+        "cron",
+        "add",
+        "often",
+        "@every 2s",
+        "echo",
+        "--missed",
+        "skip",
+        "--until",
+        &until,
+    ]);
+    eventually("its times have passed", || {
+        (wall_ms() > end_ms).then_some(())
+    });
+
+    let (_runner, api) = runner_with_api(&here, &[]);
+    let browser = Browser::sign_in(&api);
+    eventually("each time has a reason", || {
+        let page = browser.get("/schedule?name=often").text;
+        let rows = page.matches("<td class=\"when\">").count();
+        (rows > 1 && page.matches("no runner was there at its time").count() == rows).then_some(())
+    });
 }

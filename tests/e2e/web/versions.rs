@@ -88,15 +88,9 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
         403
     );
 
-    assert_eq!(press(&deployer, &running, "promote"), 303);
+    assert_eq!(press(&deployer, &running, "promote"), 200);
     let promoted = page_with(&deployer, "Roll back release 3?");
     assert!(promoted.contains("echo: promoted"), "{promoted}");
-    assert!(
-        deployer
-            .get("/handlers?decided=echo")
-            .text
-            .contains("echo is promoted: ")
-    );
     // Pages from before the promotion.
     assert_eq!(
         [
@@ -108,7 +102,7 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     // Both answers lead to the result of one rollback.
     assert_eq!(
         [0; 2].map(|_| press(&deployer, &promoted, "rollback")),
-        [303; 2]
+        [200; 2]
     );
     let releases = local.get("/v1/releases").json();
     let [now, .., first] = &releases["items"].as_array().expect("releases")[..] else {
@@ -131,7 +125,7 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
             &page_with(&admin, "Roll back release 5?"),
             "rollback"
         ),
-        303
+        200
     );
     page_with(&admin, "Release 6 is the rollback");
 }
@@ -160,4 +154,43 @@ fn each_file_that_does_not_serve_is_listed_and_a_broken_update_marks_its_row() {
             .contains("an update doesn’t load")
     };
     assert_eq!(["echo", "nap"].map(is_marked), [true, false], "{page}");
+}
+
+#[test]
+fn attempts_belong_to_the_release_with_their_manifest() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["nap"]);
+    let run = here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
+    let runner = here.spawn_logged(run, |_| ());
+    let browser = Browser::sign_in(&api_of(&runner, &here));
+
+    for (timeout, id, state) in [("1m", "good", "completed"), ("50ms", "bad", "dead")] {
+        here.manifest("nap", &format!("timeout = '{timeout}'\nretry.attempts = 1"));
+        here.ok(&["deploy", "handlers"]);
+        here.ok(&["enqueue", "nap", r#"{"ms": 200}"#, "--id", id]);
+        here.job_in(id, state);
+    }
+
+    eventually("each release has its own attempt", || {
+        let page = browser.get("/handlers").text;
+        let has_line = |failed, release| {
+            page.contains(&format!(
+                ">{failed} failed</span> <span class=\"dim\">with <a href=\"#release-{release}\""
+            ))
+        };
+        (has_line(0, 1) && has_line(1, 2)).then_some(())
+    });
+}
+
+#[test]
+fn limits_name_their_runner_if_several_serve_the_kind() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["echo"]);
+    let runners = ["r1", "r2"].map(|name| (name, runner_with_api(&here, &["--name", name])));
+
+    for (name, (_, api)) in &runners {
+        let browser = Browser::sign_in(api);
+        let cell = format!("nothing <span class=\"dim\">on {name}<");
+        eventually(&cell, || browser.get("/handlers").text.find(&cell));
+    }
 }

@@ -15,6 +15,7 @@ use hourhand_monitor::verdict_cache::HealthVerdictCache;
 use hourhand_store::Store;
 use hourhand_store::store_view::StoreStatsCache;
 use hourhand_telemetry::status::RunnerStatus;
+use http::header::{AsHeaderName, HeaderMap};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 
@@ -57,9 +58,14 @@ const BODIES_KIB_MAX: usize = 64 << 10;
 /// How long a request may take.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The answer of a route or a page.
+pub(crate) type RouteResult = Result<call::BufferedHttpResponse, ApiError>;
+
 /// The state that all requests share.
 pub struct ApiState {
     pub status: RunnerStatus,
+    /// Empty in a process that runs no jobs.
+    pub(crate) runner_name: String,
     /// The parts that need the store, once the runner has opened it.
     backend: RwLock<Option<Arc<StoreWithCaches>>>,
     tokens: Arc<tokens::TokenAuthenticator>,
@@ -105,9 +111,11 @@ impl ApiState {
         retention: RetentionSettings,
         deploy: DeploySettings,
         host: &str,
+        runner_name: &str,
     ) -> Self {
         Self {
             status,
+            runner_name: runner_name.to_owned(),
             backend: RwLock::new(None),
             tokens: Arc::new(tokens::TokenAuthenticator::new(local)),
             sign_in_links: sign_in::InMemorySignInLinks::default(),
@@ -161,4 +169,10 @@ impl ApiState {
         let backend = self.backend.read().clone();
         backend.ok_or_else(|| ApiError::unavailable("the runner starts, and has no store yet"))
     }
+}
+
+/// The value of a request's header. Empty if there is none, or it isn't text.
+pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> &str {
+    let value = headers.get(name).and_then(|value| value.to_str().ok());
+    value.unwrap_or_default()
 }

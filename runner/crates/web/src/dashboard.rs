@@ -45,5 +45,5 @@ pub fn router(api: &Arc<ApiState>, store_flags: String) -> Router {
         viewer_permits: Arc::new(Semaphore::new(VIEWERS_MAX)),
         store_flags,
     };
-    visit::router(&Arc::new(dashboard), crate::api::router(api))
+    crate::api::router(api).merge(visit::router(&Arc::new(dashboard)))
 }

@@ -257,6 +257,7 @@ impl World {
                 lateness_us: 1,
                 runner: "host:1".to_owned(),
                 handler: "0123456789ab".to_owned(),
+                version: None,
                 note: None,
                 completion: CompletionNote::default(),
                 steps_summary: None,

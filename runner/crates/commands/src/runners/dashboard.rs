@@ -78,6 +78,7 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
         retention,
         deploy,
         &context.machine.host,
+        "",
     ));
     let client = Client::new(Arc::clone(&store));
     api.attach_store(Arc::new(StoreStatsCache::new(store)), client);

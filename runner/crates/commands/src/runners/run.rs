@@ -96,6 +96,7 @@ pub fn start_background_threads(
         *retention,
         deploy.clone(),
         host,
+        &settings.name,
     ));
 
     let requests = settings.http.address.as_ref().map(|_| {

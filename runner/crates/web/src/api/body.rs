@@ -13,6 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::{ApiError, ApiState};
+use crate::api::header_text;
 
 /// Largest body, in bytes: a payload of 1 MiB fits in base64, with all other keys.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -45,7 +46,7 @@ pub(super) async fn read_json(
     body: &mut Body,
 ) -> Result<(Bytes, OwnedSemaphorePermit), ApiError> {
     let (bytes, memory) = read_body(api, headers, body, "application/json").await?;
-    let charset = content_type(headers)
+    let charset = header_text(headers, CONTENT_TYPE)
         .to_ascii_lowercase()
         .split_once("charset=")
         .map(|(_, name)| name.replace('"', ""));
@@ -116,15 +117,8 @@ pub(crate) async fn read_body(
     Ok((bytes, memory))
 }
 
-fn content_type(headers: &HeaderMap) -> &str {
-    headers
-        .get(CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default()
-}
-
 fn check_content_type(headers: &HeaderMap, expected: &str) -> Result<(), ApiError> {
-    let without_parameters = content_type(headers).split(';').next();
+    let without_parameters = header_text(headers, CONTENT_TYPE).split(';').next();
     let actual = without_parameters.unwrap_or_default().trim();
     if actual.eq_ignore_ascii_case(expected) {
         return Ok(());
@@ -182,9 +176,7 @@ pub(crate) async fn collect_body(
     };
 
     let mut bytes = Vec::new();
-    let length = headers
-        .get(CONTENT_LENGTH)
-        .and_then(|value| value.to_str().ok()?.parse().ok());
+    let length = header_text(headers, CONTENT_LENGTH).parse();
     reserve(&mut bytes, length.unwrap_or(0))?;
 
     let read_all = async {

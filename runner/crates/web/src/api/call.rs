@@ -21,6 +21,7 @@ use super::client_stream::ClientDisconnectSignal;
 use super::query::QueryParams;
 use super::routes::{AccessRequirement, ApiRoute};
 use super::{ApiError, ApiState, BODIES_KIB_MAX, REQUEST_TIMEOUT, StoreWithCaches};
+use crate::api::RouteResult;
 
 /// How long a probe waits to learn whether its token is valid.
 const PROBE_AUTH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -296,10 +297,7 @@ async fn check_and_run_route(
 }
 
 /// Runs a route, and records its changes as events. Enqueues and cancels are too frequent for that.
-async fn run_recorded(
-    route: &ApiRoute,
-    mut call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+async fn run_recorded(route: &ApiRoute, mut call: AuthorizedApiRequest) -> RouteResult {
     super::aliases::resolve_names(route, &mut call).await?;
 
     let is_frequent = matches!(

@@ -6,9 +6,10 @@ use serde_json::{Map, Value, json};
 use self::schemas::{OpenApiSchemaCollector, schema_of, schema_ref};
 use super::access::tokens::TokenRole;
 use super::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use super::idempotency;
 use super::problem::ApiErrorOut;
 use super::routes::{AccessRequirement, ApiRoute, ROUTES};
-use super::{ApiError, idempotency};
+use crate::api::RouteResult;
 
 pub(super) mod choices;
 pub(super) mod schemas;
@@ -17,7 +18,7 @@ pub(super) mod schemas;
 /// reference` writes docs/reference/routes.md.
 const DESCRIPTIONS_JSON: &str = include_str!("openapi.json");
 
-pub(super) async fn show(_: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(super) async fn show(_: AuthorizedApiRequest) -> RouteResult {
     BufferedHttpResponse::json(StatusCode::OK, &document())
 }
 

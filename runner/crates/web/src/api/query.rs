@@ -6,7 +6,7 @@ use url::form_urlencoded;
 
 use super::ApiError;
 
-/// The parameters of a URL's query string. Each name occurs once.
+/// The parameters of a URL's query string. Only `meta` may occur more than once.
 pub(crate) struct QueryParams(Vec<(String, String)>);
 
 impl QueryParams {
@@ -26,7 +26,7 @@ impl QueryParams {
                     "unknown parameter {name:?}: expected {expected}"
                 )));
             }
-            if params.iter().any(|(other, _)| *other == name) {
+            if name != "meta" && params.iter().any(|(other, _)| *other == name) {
                 return Err(ApiError::bad_request(format!(
                     "{name}: expected once, got it twice"
                 )));
@@ -57,9 +57,13 @@ impl QueryParams {
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        self.all(name).next()
+    }
+
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0
             .iter()
-            .find(|(given, _)| given == name)
+            .filter(move |(given, _)| given == name)
             .map(|(_, value)| value.as_str())
     }
 

@@ -29,12 +29,13 @@ use http::{Method, StatusCode};
 
 use super::access::sign_in;
 use super::access::tokens::TokenRole;
-use super::call::{AuthorizedApiRequest, BufferedHttpResponse, handle_request};
+use super::call::{AuthorizedApiRequest, handle_request};
 use super::openapi::choices::{
     Enqueue202ResponseSchema, EnqueueRequestSchema, EnqueueResponseSchema, OpenApiDocumentSchema,
 };
 use super::openapi::schemas::{JsonSchemaFn, page_of, schema_of};
 use super::{ApiError, ApiState, openapi};
+use crate::api::RouteResult;
 
 pub(crate) mod batches;
 pub(crate) mod bulk;
@@ -98,7 +99,7 @@ impl AccessRequirement {
     }
 }
 
-type RouteFuture = Pin<Box<dyn Future<Output = Result<BufferedHttpResponse, ApiError>> + Send>>;
+type RouteFuture = Pin<Box<dyn Future<Output = RouteResult> + Send>>;
 
 /// A route, for the router and for the OpenAPI document.
 pub(super) struct ApiRoute {
@@ -393,13 +394,6 @@ pub(crate) fn router(api: &Arc<ApiState>) -> Router {
         router = router.route(route.path, on(method, run));
     }
 
-    let unknown_route = || async {
-        ApiError::new(
-            StatusCode::NOT_FOUND,
-            "there is no such route: GET /openapi.json lists all",
-        )
-        .to_response()
-    };
     let wrong_method = || async {
         ApiError::new(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -407,7 +401,5 @@ pub(crate) fn router(api: &Arc<ApiState>) -> Router {
         )
         .to_response()
     };
-    router
-        .fallback(unknown_route)
-        .method_not_allowed_fallback(wrong_method)
+    router.method_not_allowed_fallback(wrong_method)
 }

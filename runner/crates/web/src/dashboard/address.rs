@@ -1,5 +1,6 @@
 //! Addresses that work behind a proxy, which may add a prefix and pick any runner.
 
+use axum::response::{IntoResponse, Response};
 use http::header::{CONNECTION, LOCATION};
 use http::{HeaderValue, StatusCode, Uri};
 use maud::Html;
@@ -69,9 +70,11 @@ pub(super) fn relative_root(path: &str) -> String {
     }
 }
 
-/// Adjusts the relative links of a page to this path. [`link`] assumes a path of one segment.
-pub(super) fn rebase_links(path: &str, page: Html) -> String {
+/// A page as the response to a request for this path. [`link`] assumes a path of one segment, so its links are adjusted.
+pub(super) fn html_response(path: &str, status: StatusCode, page: Html) -> Response {
     // Text has its quotes escaped, so this finds only attributes.
-    page.into_string()
-        .replace("=\"./", &format!("=\"{}", relative_root(path)))
+    let text = page
+        .into_string()
+        .replace("=\"./", &format!("=\"{}", relative_root(path)));
+    (status, axum::response::Html(text)).into_response()
 }

@@ -4,12 +4,11 @@ use std::sync::LazyLock;
 
 use axum::body::Body;
 use axum::extract::{Path, RawQuery};
+use axum::response::IntoResponse;
 use hourhand_core::hex;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use http::{HeaderValue, Response, StatusCode};
+use http::{Response, StatusCode};
 use sha2::{Digest, Sha256};
-
-use super::security_headers::with_security_headers;
 
 struct StaticAsset {
     name: &'static str,
@@ -47,20 +46,17 @@ pub(super) fn asset_url(name: &str) -> String {
 
 pub(super) async fn serve(Path(name): Path<String>, RawQuery(query): RawQuery) -> Response<Body> {
     let Some(asset) = ASSETS.iter().find(|asset| asset.name == name) else {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::NOT_FOUND;
-        return with_security_headers(response);
+        return StatusCode::NOT_FOUND.into_response();
     };
-
-    let mut response = Response::new(Body::from(asset.content));
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(asset.content_type));
 
     // Behind a load balancer, the page may come from a runner of another version.
     let is_own_version = query.is_some_and(|query| query.strip_prefix("v=") == Some(&VERSION));
-    if is_own_version {
-        let cache_forever = HeaderValue::from_static("public, max-age=31536000, immutable");
-        headers.insert(CACHE_CONTROL, cache_forever);
-    }
-    with_security_headers(response)
+    let caching = if is_own_version {
+        "public, max-age=31536000, immutable"
+    } else {
+        "no-store"
+    };
+
+    let headers = [(CONTENT_TYPE, asset.content_type), (CACHE_CONTROL, caching)];
+    (headers, asset.content).into_response()
 }

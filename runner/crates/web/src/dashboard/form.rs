@@ -3,10 +3,11 @@
 use std::hash::{Hash, Hasher};
 
 use hourhand_core::job::JobView;
-use maud::{Html, html};
+use maud::Html;
 use url::form_urlencoded;
 
 use crate::api::ApiError;
+use crate::dashboard::parts::markup::hidden;
 
 /// Limits the fields of a form. A list of jobs has two for each row.
 const FIELDS_MAX: usize = 2_000;
@@ -110,6 +111,6 @@ impl ShownItemFingerprint {
     }
 
     pub(super) fn hidden_input(&self) -> Html {
-        html! { input type="hidden" name="seen" value=(self.0); }
+        hidden("seen", &self.0)
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::address::redirect_to;
 use super::request::DashboardRequest;
 use super::visit::PageFuture;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::api::{ApiError, REQUEST_TIMEOUT};
 
 /// How long a repeat is recognized at least.
@@ -40,7 +40,7 @@ enum FormState {
 pub(super) async fn submit(
     request: DashboardRequest,
     action: fn(DashboardRequest) -> PageFuture,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let store = request.store()?.store.clone();
     let operator = request.caller().operator_name();
     // Stopping a bulk change is safe to repeat, and must not wait for the store that the change keeps busy.
@@ -91,7 +91,7 @@ fn record(value: FormState) -> Expiring<FormState> {
 async fn wait_for_turn(
     store: &dyn Store,
     key: SentFormKey<'_>,
-) -> Result<Option<Result<BufferedHttpResponse, ApiError>>, StoreError> {
+) -> Result<Option<RouteResult>, StoreError> {
     while !record(FormState::Acting).add(store, key).await? {
         match expiring::read(store, key).await? {
             Some(FormState::Done(url)) => return Ok(Some(Ok(redirect_to(&url)))),
@@ -107,7 +107,7 @@ async fn wait_for_turn(
 async fn record_answer(
     store: &dyn Store,
     key: SentFormKey<'_>,
-    answer: &Result<BufferedHttpResponse, ApiError>,
+    answer: &RouteResult,
 ) -> Result<(), StoreError> {
     let state = match answer {
         Ok(answer) if answer.status == StatusCode::SEE_OTHER => {

@@ -192,7 +192,7 @@ fn rates_of_last_minute(
 
     Some(QueueRates {
         completed: sum.completed() + sum.events,
-        failed: sum.failed(),
+        failed: sum.failed_or_lost(),
     })
 }
 

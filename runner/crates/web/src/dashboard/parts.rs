@@ -11,6 +11,7 @@ pub(crate) mod fields;
 pub(crate) mod json_tree;
 pub(crate) mod layout;
 pub(crate) mod marks;
+pub(crate) mod markup;
 pub(crate) mod related;
 pub(crate) mod steps;
 pub(crate) mod text;

@@ -6,7 +6,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::capped;
 use hourhand_store::JobRef;
 use http::Uri;
-use maud::{Html, html};
+use maud::Html;
 
 use super::DashboardState;
 use super::address::{parameter, redirect_to, redirect_to_another_runner};
@@ -18,6 +18,7 @@ use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
 use crate::api::{ApiError, StoreWithCaches};
+use crate::dashboard::parts::markup::hidden;
 
 /// The parameter with the result of an action. It is signed, so that no link can put words on a page.
 pub(super) const NOTICE_PARAM: &str = "done";
@@ -37,7 +38,7 @@ pub(super) struct DashboardRequest {
 impl DashboardRequest {
     /// The hidden input with the CSRF token, for every form that changes something.
     pub(super) fn csrf_input(&self) -> Html {
-        html! { input type="hidden" name="form" value=(self.session.form_key); }
+        hidden("form", &self.session.form_key)
     }
 
     /// The answer to an action: a redirect to the page with this path and query, which then shows the notice.

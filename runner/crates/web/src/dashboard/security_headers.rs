@@ -11,7 +11,7 @@ const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// Adds the security headers, and forbids caching unless the response allows it.
-pub(super) fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
+pub(super) async fn add_security_headers(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CSP));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));

@@ -10,7 +10,7 @@ use axum::middleware::map_response;
 use axum::routing::{get, post};
 use http::header::ACCEPT;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
+use http::{Method, Response, StatusCode, Uri};
 use tokio::time::timeout;
 use url::form_urlencoded;
 
@@ -23,17 +23,18 @@ use super::pages::{
 use super::parts::badges::NavigationBadges;
 use super::parts::layout;
 use super::request::{DashboardRequest, NOTICE_PARAM};
-use super::security_headers::with_security_headers;
+use super::security_headers::add_security_headers;
 use super::{DashboardState, assets, once};
+use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
 use crate::api::body::{discard_body, read_body};
-use crate::api::call::{BufferedHttpResponse, authorize};
+use crate::api::call::authorize;
+use crate::api::header_text;
 use crate::api::query::QueryParams;
 use crate::api::routes::AccessRequirement;
 use crate::api::{ApiError, REQUEST_TIMEOUT};
 
-pub(super) type PageFuture =
-    Pin<Box<dyn Future<Output = Result<BufferedHttpResponse, ApiError>> + Send>>;
+pub(super) type PageFuture = Pin<Box<dyn Future<Output = RouteResult> + Send>>;
 
 /// A page's path and parameters, with its functions for GET and POST.
 struct DashboardRoute {
@@ -74,13 +75,14 @@ pages! {
     "/new-schedule" &[], new_schedule::show, new_schedule::submit;
     "/new-job" new_job::PARAMS, new_job::show, new_job::submit;
     "/charts" charts::PARAMS, charts::show;
-    "/handlers" handlers::PARAMS, handlers::show, handlers::submit;
+    "/handlers" &[], handlers::show, handlers::submit;
     "/events" &["sort"], events::show, events::acknowledge;
     "/runner" &["name"], runner::show;
 }
 
-/// The routes of the API, with those of the pages.
-pub(super) fn router(dashboard: &Arc<DashboardState>, mut router: Router) -> Router {
+/// The routes of the pages.
+pub(super) fn router(dashboard: &Arc<DashboardState>) -> Router {
+    let mut router = Router::new();
     for page in PAGES {
         let dashboard = Arc::clone(dashboard);
         let run = move |request: Request<Body>| handle_request(dashboard, page, request);
@@ -94,15 +96,14 @@ pub(super) fn router(dashboard: &Arc<DashboardState>, mut router: Router) -> Rou
 
     let state = || Arc::clone(dashboard);
     let sign_in_methods = get(sign_in::show).post(sign_in::submit_token);
-    let live_updates = get(live::stream)
-        .with_state(state())
-        .layer(map_response(disable_proxy_buffering));
+
     router
         .route("/sign-in", sign_in_methods.with_state(state()))
         .route("/sign-out", post(sign_in::sign_out).with_state(state()))
-        .route("/live", live_updates)
+        .route("/live", get(live::stream).with_state(state()))
         .route("/assets/{name}", get(assets::serve))
         .fallback(not_found)
+        .layer(map_response(add_security_headers))
 }
 
 /// Answers 404: as a page for browsers, and as JSON for other clients.
@@ -111,30 +112,15 @@ async fn not_found(request: Request<Body>) -> Response<Body> {
         "there is no such page, and no such route: GET /openapi.json lists those of the API";
     let error = ApiError::new(StatusCode::NOT_FOUND, detail);
 
-    if wants_html(request.headers()) {
-        with_security_headers(layout::error_page(request.uri().path(), None, &error))
+    if header_text(request.headers(), ACCEPT).contains("text/html") {
+        layout::error_page(request.uri().path(), None, &error)
     } else {
         error.to_response()
     }
 }
 
-/// Makes nginx pass on each message at once.
-async fn disable_proxy_buffering(mut response: Response<Body>) -> Response<Body> {
-    response
-        .headers_mut()
-        .insert("x-accel-buffering", HeaderValue::from_static("no"));
-    response
-}
-
 pub(super) fn is_page(path: &str) -> bool {
     PAGES.iter().any(|page| page.path == path)
-}
-
-fn wants_html(headers: &HeaderMap) -> bool {
-    headers
-        .get(ACCEPT)
-        .and_then(|accepted| accepted.to_str().ok())
-        .is_some_and(|text| text.contains("text/html"))
 }
 
 async fn handle_request(
@@ -150,8 +136,7 @@ async fn handle_request(
     };
     discard_body(body).await;
 
-    let response = result.unwrap_or_else(|error| layout::error_page(page.path, None, &error));
-    with_security_headers(response)
+    result.unwrap_or_else(|error| layout::error_page(page.path, None, &error))
 }
 
 async fn check_and_run_page(

@@ -7,6 +7,7 @@ use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, StatusCode};
 
 use crate::api::ApiError;
+use crate::api::header_text;
 
 /// Checks the headers `Host`, `Origin` and `Sec-Fetch-Site`.
 pub struct RequestOriginCheck {
@@ -37,7 +38,7 @@ impl RequestOriginCheck {
     pub(crate) fn check_form(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         self.check_host(headers)?;
 
-        let is_null_origin = header_text(headers, ORIGIN.as_str()) == Some("null");
+        let is_null_origin = header_text(headers, ORIGIN) == "null";
         if is_same_site(headers) && (is_null_origin || is_same_origin(headers)) {
             Ok(())
         } else {
@@ -48,7 +49,7 @@ impl RequestOriginCheck {
     /// # Errors
     /// When the host name is not allowed.
     pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), ApiError> {
-        let host = header_text(headers, HOST.as_str()).unwrap_or_default();
+        let host = header_text(headers, HOST);
         let name = without_port(host).to_lowercase();
 
         // DNS rebinding needs a name, so any IP address is safe.
@@ -68,7 +69,8 @@ impl RequestOriginCheck {
 pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> bool {
     let first_entry = |name| {
         header_text(headers, name)
-            .and_then(|list| list.split(',').next())
+            .split(',')
+            .next()
             .unwrap_or_default()
     };
 
@@ -93,21 +95,18 @@ fn cross_site_error() -> ApiError {
 }
 
 fn is_same_site(headers: &HeaderMap) -> bool {
-    header_text(headers, "sec-fetch-site").is_none_or(|site| matches!(site, "same-origin" | "none"))
+    matches!(
+        header_text(headers, "sec-fetch-site"),
+        "" | "same-origin" | "none"
+    )
 }
 
 fn is_same_origin(headers: &HeaderMap) -> bool {
-    let host = header_text(headers, HOST.as_str()).unwrap_or_default();
-    match header_text(headers, ORIGIN.as_str()) {
-        Some(origin) => origin
-            .split_once("://")
-            .is_some_and(|(_, from)| from.eq_ignore_ascii_case(host)),
+    let host = header_text(headers, HOST);
+    match header_text(headers, ORIGIN).split_once("://") {
+        Some((_, from)) => from.eq_ignore_ascii_case(host),
         None => !headers.contains_key(ORIGIN),
     }
-}
-
-fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name).and_then(|value| value.to_str().ok())
 }
 
 fn without_port(host: &str) -> &str {

@@ -28,7 +28,9 @@ use super::tokens::{
     ApiCaller, LOCAL_TOKEN_NAME, TokenRole, constant_time_eq, key, parse_bearer_token,
     random_secret,
 };
+use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::header_text;
 use crate::api::{ApiError, ApiState};
 
 mod sign_out;
@@ -139,9 +141,7 @@ impl InMemorySignInLinks {
 }
 
 /// `POST /v1/sign-in`.
-pub(crate) async fn create_link(
-    call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn create_link(call: AuthorizedApiRequest) -> RouteResult {
     let backend = call.store()?;
     let caller = call.caller()?;
 
@@ -226,7 +226,7 @@ impl ApiState {
         let caller = caller?;
         if !caller.has_role(TokenRole::Read) {
             return Err(ApiError::forbidden(
-                "this token may not look at jobs: it needs the role read",
+                "the dashboard shows jobs, so it needs a token that also has the role read",
             ));
         }
 
@@ -390,10 +390,7 @@ fn token_signed_cookie(caller: &ApiCaller, headers: &HeaderMap) -> Option<String
 
 /// The name of the cookie. Browsers send the cookies of one port to all ports of a machine.
 pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
-    let host = headers
-        .get(HOST)
-        .and_then(|host| host.to_str().ok())
-        .unwrap_or_default();
+    let host = header_text(headers, HOST);
     match host.rsplit_once(':').map(|(_, port)| port) {
         Some(port) if !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()) => {
             format!("hourhand_{port}")

@@ -6,11 +6,11 @@ use hourhand_admin::operate::batches::{ScopedBatchStore, sort_and_dedup};
 use hourhand_store::{BatchSnapshot, Page};
 use http::StatusCode;
 
-use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let caller = call.caller()?;
     let backend = call.store()?;
 
@@ -27,7 +27,7 @@ pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
-pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> RouteResult {
     let caller = call.caller()?;
     let backend = call.store()?;
     let name: String = call.parse_path_param()?;
@@ -39,7 +39,7 @@ pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::json(StatusCode::OK, &BatchOut::from(&batch))
 }
 
-pub(crate) async fn delete(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn delete(call: AuthorizedApiRequest) -> RouteResult {
     let caller = call.caller()?;
     let backend = call.store()?;
     let name: String = call.parse_path_param()?;

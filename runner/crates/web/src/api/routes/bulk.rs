@@ -17,6 +17,7 @@ use tokio::time::sleep_until;
 use super::filter::JobFilter;
 use super::result;
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::bulks::{BulkOperation, BulkRequest};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
@@ -46,9 +47,7 @@ pub(crate) struct BulkProgressOut {
     warning: Option<String>,
 }
 
-pub(crate) async fn change_jobs(
-    mut call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn change_jobs(mut call: AuthorizedApiRequest) -> RouteResult {
     let backend = call.store()?;
     let caller = call.caller()?.clone();
     let params = &call.query;
@@ -108,10 +107,7 @@ async fn parse_cutoff_ms(params: &QueryParams, store: &dyn Store) -> Result<u64,
     Ok(until_ms)
 }
 
-fn answer_with_progress(
-    bulk: &BulkOperation,
-    until_ms: u64,
-) -> Result<BufferedHttpResponse, ApiError> {
+fn answer_with_progress(bulk: &BulkOperation, until_ms: u64) -> RouteResult {
     let outcome = bulk.outcome();
     let counts = bulk.counts();
     let until = rfc3339(until_ms);

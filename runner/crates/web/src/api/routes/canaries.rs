@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::releases::parse_json_body;
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
@@ -34,7 +35,7 @@ pub(crate) struct CanaryDecisionOut {
     notes: Vec<String>,
 }
 
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let items = canaries::list_canaries(&*call.store()?.store).await?;
     let list = ListPageOut {
         items,
@@ -45,22 +46,19 @@ pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::json(StatusCode::OK, &json!(list))
 }
 
-pub(crate) async fn promote(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn promote(call: AuthorizedApiRequest) -> RouteResult {
     handle_decision(call, CanaryDecision::Promote).await
 }
 
-pub(crate) async fn abort(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn abort(call: AuthorizedApiRequest) -> RouteResult {
     handle_decision(call, CanaryDecision::Abort).await
 }
 
-pub(crate) async fn restart(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn restart(call: AuthorizedApiRequest) -> RouteResult {
     handle_decision(call, CanaryDecision::Restart).await
 }
 
-async fn handle_decision(
-    call: AuthorizedApiRequest,
-    decision: CanaryDecision,
-) -> Result<BufferedHttpResponse, ApiError> {
+async fn handle_decision(call: AuthorizedApiRequest, decision: CanaryDecision) -> RouteResult {
     let kind: Name = call.parse_path_param()?;
     let CanaryDecisionIn { mark } = parse_json_body(&call)?;
     let backend = call.store()?;

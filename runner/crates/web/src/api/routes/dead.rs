@@ -1,9 +1,9 @@
 //! Routes of dead letters.
 
 use super::page::answer_with_job_page;
-use crate::api::ApiError;
-use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::RouteResult;
+use crate::api::call::AuthorizedApiRequest;
 
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     answer_with_job_page(&call, &call.query.with(&[("state", "dead")])).await
 }

@@ -18,6 +18,7 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::result;
+use crate::api::RouteResult;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::idempotency::{self, IdempotentEnqueueHashes};
@@ -33,9 +34,7 @@ struct EnqueueBody {
     is_array: bool,
 }
 
-pub(crate) async fn enqueue(
-    mut call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn enqueue(mut call: AuthorizedApiRequest) -> RouteResult {
     let wait_until = result::wait_deadline(&call)?;
     let body = parse_body(&call.body, &call.caller()?.source())?;
     if wait_until.is_some() {
@@ -63,7 +62,7 @@ async fn enqueue_and_answer(
     call: &mut AuthorizedApiRequest,
     body: EnqueueBody,
     wait_until: Option<Monotonic>,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let caller = call.caller()?;
     let is_awaited = wait_until.is_some();
     let (jobs, answers) =

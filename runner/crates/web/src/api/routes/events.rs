@@ -6,16 +6,15 @@ use hourhand_fleet::events;
 use http::StatusCode;
 
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let events = events::list(&*call.store()?.store).await?;
     BufferedHttpResponse::complete_list(events.into_iter().map(FleetEventOut::from).collect())
 }
 
-pub(crate) async fn acknowledge(
-    call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn acknowledge(call: AuthorizedApiRequest) -> RouteResult {
     let backend = call.store()?;
     let caller = call.caller()?;
     if caller.is_bound() {

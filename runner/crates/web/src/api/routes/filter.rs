@@ -43,7 +43,10 @@ impl JobFilter {
         }
 
         let search = JobSearchFilter {
-            meta: Vec::from_iter(params.text("meta").map(parse_meta).transpose()?),
+            meta: params
+                .all("meta")
+                .map(parse_meta)
+                .collect::<Result<_, _>>()?,
             error_group: group,
             retrying,
             runner: params.parsed("runner")?,
@@ -86,7 +89,7 @@ impl JobFilter {
             ("meta", "metadata"),
             ("q", "text"),
         ] {
-            if let Some(value) = params.text(name) {
+            for value in params.all(name) {
                 text += &format!(", {label} “{value}”");
             }
         }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
 /// How long a thread of the runner may take to start a new task.
@@ -24,10 +24,7 @@ pub(crate) struct HealthOut<'a> {
     reason: Option<&'a str>,
 }
 
-async fn answer_probe(
-    call: &AuthorizedApiRequest,
-    problem: Option<&str>,
-) -> Result<BufferedHttpResponse, ApiError> {
+async fn answer_probe(call: &AuthorizedApiRequest, problem: Option<&str>) -> RouteResult {
     let status = if problem.is_some() {
         StatusCode::SERVICE_UNAVAILABLE
     } else {
@@ -44,7 +41,7 @@ async fn answer_probe(
 }
 
 /// Answers once a thread of the runner has taken a task.
-pub(crate) async fn liveness(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn liveness(call: AuthorizedApiRequest) -> RouteResult {
     let is_stuck = match call.api.status.io_runtime() {
         Some(io) => timeout(TASK_START_TIMEOUT, io.spawn(async {}))
             .await
@@ -54,9 +51,7 @@ pub(crate) async fn liveness(call: AuthorizedApiRequest) -> Result<BufferedHttpR
     answer_probe(&call, is_stuck.then_some("the runner's threads are stuck")).await
 }
 
-pub(crate) async fn readiness(
-    call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn readiness(call: AuthorizedApiRequest) -> RouteResult {
     if !call.api.status.runs_jobs {
         return answer_probe(&call, Some("this process runs no jobs")).await;
     }

@@ -17,15 +17,16 @@ use http::StatusCode;
 use super::page::{
     answer_with_job_page, check_job_visible, job_json, redact_job, redact_waits, redacted_steps,
 };
+use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::{ApiError, idempotency};
 
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     answer_with_job_page(&call, &call.query).await
 }
 
-pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> RouteResult {
     let backend = call.store()?;
     let view = find_requested_job(&call, &*backend.store).await?;
     answer_with_job(&call, &*backend.store, view).await
@@ -35,7 +36,7 @@ async fn answer_with_job(
     call: &AuthorizedApiRequest,
     store: &dyn Store,
     mut view: JobView,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let caller = call.caller()?;
     let steps = redacted_steps(store, &view, caller).await?;
     redact_job(&mut view, caller);
@@ -50,7 +51,7 @@ async fn answer_with_job(
     BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn logs(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn logs(call: AuthorizedApiRequest) -> RouteResult {
     if !call.caller()?.may_read_payloads {
         return Err(ApiError::forbidden("this token may not read logs"));
     }
@@ -70,12 +71,12 @@ pub(crate) async fn logs(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::complete_list(items.collect())
 }
 
-pub(crate) async fn cancel(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn cancel(call: AuthorizedApiRequest) -> RouteResult {
     let retention = call.api.retention.for_cancels();
     apply_change(call, JobChange::Cancel(retention)).await
 }
 
-pub(crate) async fn retry(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn retry(call: AuthorizedApiRequest) -> RouteResult {
     let headers = call.headers.clone();
     let change = if call.query.parsed("again")?.unwrap_or(false) {
         JobChange::Requeue
@@ -86,14 +87,11 @@ pub(crate) async fn retry(call: AuthorizedApiRequest) -> Result<BufferedHttpResp
     Ok(idempotency::warn_if_key_is_ineffective(&headers, answer))
 }
 
-pub(crate) async fn delete(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn delete(call: AuthorizedApiRequest) -> RouteResult {
     apply_change(call, JobChange::Delete).await
 }
 
-async fn apply_change(
-    call: AuthorizedApiRequest,
-    change: JobChange,
-) -> Result<BufferedHttpResponse, ApiError> {
+async fn apply_change(call: AuthorizedApiRequest, change: JobChange) -> RouteResult {
     let backend = call.store()?;
     let prefers_unfinished = matches!(change, JobChange::Cancel(_));
     let resolved = resolve_unspooled_job(&call, prefers_unfinished).await;
@@ -160,9 +158,7 @@ fn parse_due(call: &AuthorizedApiRequest) -> Result<DueTime, ApiError> {
     }
 }
 
-pub(crate) async fn reschedule(
-    call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn reschedule(call: AuthorizedApiRequest) -> RouteResult {
     let due = parse_due(&call)?;
     let backend = call.store()?;
 
@@ -186,7 +182,7 @@ pub(crate) async fn reschedule(
     }
 }
 
-pub(crate) async fn edit(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn edit(call: AuthorizedApiRequest) -> RouteResult {
     let (edit, deadline) =
         job_in::parse_edit(&call.body, clock::wall_ms()).map_err(ApiError::bad_request)?;
     let requeues = edit.requeue;

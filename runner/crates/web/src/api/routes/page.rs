@@ -16,6 +16,7 @@ use hourhand_store::{JobListQuery, Store};
 use http::StatusCode;
 
 use super::filter::JobFilter;
+use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
@@ -28,7 +29,7 @@ pub(crate) const REDACTED_RUNNER: &str = "a runner";
 pub(crate) async fn answer_with_job_page(
     call: &AuthorizedApiRequest,
     params: &QueryParams,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let caller = call.caller()?;
     let limit = call.page_limit()?;
     let JobFilter { query, search } = JobFilter::from_params(params, &*call.store()?.store).await?;

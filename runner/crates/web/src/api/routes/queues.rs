@@ -9,10 +9,11 @@ use hourhand_store::QueueSelection;
 use http::StatusCode;
 
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
 /// Queues in order of name. They are read at most once a second for all callers.
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let caller = call.caller()?;
     let limit = call.page_limit()?;
     let after = call.query.parsed::<Name>("cursor")?;
@@ -39,7 +40,7 @@ pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::json(StatusCode::OK, &ListPageOut { items, cursor })
 }
 
-pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> RouteResult {
     let backend = call.store()?;
     let queue = requested_queue(&call)?;
 
@@ -50,7 +51,7 @@ pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn pause(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn pause(call: AuthorizedApiRequest) -> RouteResult {
     let backend = call.store()?;
     let queue = requested_queue(&call)?;
     queues::pause(&*backend.store, &queue).await?;
@@ -58,7 +59,7 @@ pub(crate) async fn pause(call: AuthorizedApiRequest) -> Result<BufferedHttpResp
     log_and_answer(&call, &queue, paused)
 }
 
-pub(crate) async fn resume(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn resume(call: AuthorizedApiRequest) -> RouteResult {
     let backend = call.store()?;
     let queue = requested_queue(&call)?;
     queues::resume(&*backend.store, &queue).await?;
@@ -66,11 +67,7 @@ pub(crate) async fn resume(call: AuthorizedApiRequest) -> Result<BufferedHttpRes
     log_and_answer(&call, &queue, paused)
 }
 
-fn log_and_answer(
-    call: &AuthorizedApiRequest,
-    queue: &Name,
-    paused: bool,
-) -> Result<BufferedHttpResponse, ApiError> {
+fn log_and_answer(call: &AuthorizedApiRequest, queue: &Name, paused: bool) -> RouteResult {
     tracing::info!(token = %call.caller()?.name, %queue, paused, "a queue was changed over HTTP");
 
     let queue = queue.as_str();

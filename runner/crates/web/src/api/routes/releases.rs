@@ -11,14 +11,15 @@ use http::StatusCode;
 use serde::de::DeserializeOwned;
 
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let listing = releases::list::list_releases(&*call.store()?.store).await?;
     BufferedHttpResponse::json(StatusCode::OK, &listing)
 }
 
-pub(crate) async fn begin(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn begin(call: AuthorizedApiRequest) -> RouteResult {
     let request: BeginDeployRequest = parse_json_body(&call)?;
     let caller = call.caller()?;
     let backend = call.store()?;
@@ -36,9 +37,7 @@ pub(crate) async fn begin(call: AuthorizedApiRequest) -> Result<BufferedHttpResp
     BufferedHttpResponse::json(StatusCode::OK, &begun)
 }
 
-pub(crate) async fn upload_part(
-    call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn upload_part(call: AuthorizedApiRequest) -> RouteResult {
     let UploadFileChunkRequest {
         hash,
         offset,
@@ -62,13 +61,13 @@ pub(crate) async fn upload_part(
     )
 }
 
-pub(crate) async fn advance(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn advance(call: AuthorizedApiRequest) -> RouteResult {
     let options: ReleaseSwitchOptions = parse_json_body(&call)?;
     let progress = releases::advance(&*call.store()?.store, deploy_id(&call)?, &options).await?;
     BufferedHttpResponse::json(StatusCode::OK, &progress)
 }
 
-pub(crate) async fn abandon(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn abandon(call: AuthorizedApiRequest) -> RouteResult {
     let release = releases::abandon(&*call.store()?.store, deploy_id(&call)?).await?;
     BufferedHttpResponse::json(StatusCode::OK, &DiscardPendingDeployResponse { release })
 }

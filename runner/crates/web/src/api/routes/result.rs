@@ -17,6 +17,7 @@ use tokio::time::sleep_until;
 
 use super::jobs::{find_requested_job, job_id};
 use super::page::{check_job_visible, redact_job, redact_waits};
+use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::{ApiError, LONG_POLLS_MAX};
@@ -29,7 +30,7 @@ const WAIT_MAX: Duration = Duration::from_secs(25);
 const SHARED_POLL_INTERVAL: Duration = Duration::from_millis(4);
 const BYTES_PER_POLL: usize = 64 << 10;
 
-pub(crate) async fn show(mut call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(mut call: AuthorizedApiRequest) -> RouteResult {
     let until = wait_deadline(&call)?.unwrap_or(call.started_at);
     let backend = call.store()?;
 
@@ -68,7 +69,7 @@ pub(super) async fn wait_for_end(
     call: &mut AuthorizedApiRequest,
     mut poller: JobPoller,
     until: Monotonic,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let mut may_wait = call.try_begin_long_poll();
     let backend = call.store()?;
     let mut ended = call.api.status.job_ends.subscribe(&poller.job.id);
@@ -126,10 +127,7 @@ pub(super) fn with_retry_after(mut answer: BufferedHttpResponse) -> BufferedHttp
 }
 
 /// The job with its result and its error. Its payload needs a right of its own.
-async fn answer_with_result(
-    call: &AuthorizedApiRequest,
-    mut view: JobView,
-) -> Result<BufferedHttpResponse, ApiError> {
+async fn answer_with_result(call: &AuthorizedApiRequest, mut view: JobView) -> RouteResult {
     let caller = call.caller()?;
     let has_ended = view.state.is_finished();
     redact_job(&mut view, &ApiCaller::with_payloads(caller.clone()));

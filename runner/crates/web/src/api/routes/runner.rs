@@ -6,11 +6,10 @@ use hourhand_monitor::metrics_page::CONTENT_TYPE;
 use http::StatusCode;
 
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 
-pub(crate) async fn list_handlers(
-    call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list_handlers(call: AuthorizedApiRequest) -> RouteResult {
     if !call.api.status.runs_jobs {
         let detail = "this process runs no jobs, and has no handlers: ask a runner";
         return Err(ApiError::new(StatusCode::NOT_FOUND, detail));
@@ -22,9 +21,7 @@ pub(crate) async fn list_handlers(
     BufferedHttpResponse::complete_list(snapshot.files.iter().map(HandlerOut::from).collect())
 }
 
-pub(crate) async fn list_runners(
-    call: AuthorizedApiRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list_runners(call: AuthorizedApiRequest) -> RouteResult {
     let snapshot = call.store()?.stats_cache.look().await?;
     let out = stats_out::runners_out(
         &snapshot.sessions,
@@ -34,7 +31,7 @@ pub(crate) async fn list_runners(
     BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn metrics(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn metrics(call: AuthorizedApiRequest) -> RouteResult {
     let text = call.store()?.metrics.render().await;
     Ok(BufferedHttpResponse::text(CONTENT_TYPE, text))
 }

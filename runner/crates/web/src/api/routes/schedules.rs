@@ -12,12 +12,13 @@ use hourhand_handlers::schedule::{Schedule, ScheduleOrigin, ScheduleRecord};
 use http::StatusCode;
 
 use super::page::REDACTED_RUNNER;
+use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::{ApiError, idempotency};
 
 /// Schedules in order of name.
-pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let caller = call.caller()?;
     let limit = call.page_limit()?;
     let after = call.query.parsed::<Name>("cursor")?;
@@ -56,7 +57,7 @@ pub(crate) async fn list(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::json(StatusCode::OK, &out)
 }
 
-pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(call: AuthorizedApiRequest) -> RouteResult {
     let name: Name = call.parse_path_param()?;
     let caller = call.caller()?;
     let listed = ValidAndBrokenSchedules::read_named(&*call.store()?.store, &name).await?;
@@ -71,7 +72,7 @@ pub(crate) async fn show(call: AuthorizedApiRequest) -> Result<BufferedHttpRespo
     BufferedHttpResponse::json(StatusCode::OK, &details)
 }
 
-pub(crate) async fn add(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn add(call: AuthorizedApiRequest) -> RouteResult {
     let (name, mut input) =
         schedule_out::parse_schedule_request(&call.body).map_err(ApiError::bad_request)?;
     let payload = input.parts.entry("payload").or_default();
@@ -143,7 +144,7 @@ async fn unquote_unchanged_payload(
     Ok(None)
 }
 
-pub(crate) async fn remove(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn remove(call: AuthorizedApiRequest) -> RouteResult {
     let name = requested_schedule(&call).await?;
     let source = call.caller()?.source();
     let retention = call.api.retention.for_cancels();
@@ -153,21 +154,21 @@ pub(crate) async fn remove(call: AuthorizedApiRequest) -> Result<BufferedHttpRes
     log_and_answer(&call, &name, "removed")
 }
 
-pub(crate) async fn pause(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn pause(call: AuthorizedApiRequest) -> RouteResult {
     let name = requested_schedule(&call).await?;
     let guard = bounds_guard(call.caller()?, &name);
     schedules::set_paused(&*call.store()?.store, &name, true, &guard).await?;
     log_and_answer(&call, &name, "paused")
 }
 
-pub(crate) async fn resume(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn resume(call: AuthorizedApiRequest) -> RouteResult {
     let name = requested_schedule(&call).await?;
     let guard = bounds_guard(call.caller()?, &name);
     schedules::set_paused(&*call.store()?.store, &name, false, &guard).await?;
     log_and_answer(&call, &name, "resumed")
 }
 
-pub(crate) async fn trigger(call: AuthorizedApiRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn trigger(call: AuthorizedApiRequest) -> RouteResult {
     let name = requested_schedule(&call).await?;
     let caller = call.caller()?;
     let force = call.query.parsed("force")?.unwrap_or(false);
@@ -190,11 +191,7 @@ pub(crate) async fn trigger(call: AuthorizedApiRequest) -> Result<BufferedHttpRe
     ))
 }
 
-fn log_and_answer(
-    call: &AuthorizedApiRequest,
-    name: &Name,
-    result: &'static str,
-) -> Result<BufferedHttpResponse, ApiError> {
+fn log_and_answer(call: &AuthorizedApiRequest, name: &Name, result: &'static str) -> RouteResult {
     log_and_answer_with_warnings(call, name, result, Vec::new())
 }
 
@@ -203,7 +200,7 @@ fn log_and_answer_with_warnings(
     name: &Name,
     result: &'static str,
     warnings: Vec<String>,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     tracing::info!(
         token = %call.caller()?.name,
         schedule = %name,

@@ -7,17 +7,18 @@ use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, SEARCH_TIM
 use hourhand_store::{BatchSnapshot, BatchState, JobListQuery, LAST_JOBS_SHOWN, Page};
 use maud::{Html, html};
 
+use super::jobs::UNFINISHED_STATES;
 use super::jobs::search_progress_note;
 use super::jobs::table::plain_job_table;
 use crate::api::ApiError;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::api::routes::batches::redact_batch;
 use crate::api::routes::page::search_visible_jobs;
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::{filter_field, filter_form, live_timestamp};
 use crate::dashboard::parts::related::linked_job;
-use crate::dashboard::parts::text::{
-    RETENTION_NOTE, format_count, format_jobs, from_now, link, live_timestamp,
-};
+use crate::dashboard::parts::text::exact_time;
+use crate::dashboard::parts::text::{RETENTION_NOTE, format_count, format_jobs, from_now, link};
 use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const LIST_PARAMS: &[&str] = &["prefix", "cursor"];
@@ -42,7 +43,7 @@ const TABS: [BatchJobsTab; 4] = [
     BatchJobsTab {
         name: "open",
         label: "open",
-        states: "scheduled,ready,blocked,running",
+        states: UNFINISHED_STATES,
     },
     BatchJobsTab {
         name: "completed",
@@ -61,7 +62,7 @@ const TABS: [BatchJobsTab; 4] = [
     },
 ];
 
-pub(crate) async fn show_list(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show_list(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let caller = request.caller();
     let prefix = request.query.text("prefix").unwrap_or_default();
@@ -81,24 +82,18 @@ pub(crate) async fn show_list(request: DashboardRequest) -> Result<BufferedHttpR
 
     let content = html! {
         h1 { "Batches" }
-        form.filters action=(link("/batches", &[])) aria-label="Filter" {
-            div {
-                label for="f-prefix" { "Name begins with" }
-                input #f-prefix name="prefix" value=(prefix);
-            }
-            button.main { "Filter" } " " a.button href=(link("/batches", &[])) { "Reset" }
-        }
+        (filter_form("/batches", filter_field("prefix", "Name begins with", &request.query, "")))
         @if !items.is_empty() {
             table.cards.jobs {
                 thead {
                     tr {
-                        th scope="col" { "Batch" }
-                        th scope="col" { "State" }
-                        th scope="col" { "Progress" }
+                        th { "Batch" }
+                        th { "State" }
+                        th { "Progress" }
                         @for title in ["Open", "Completed", "Dead", "Cancelled"] {
-                            th.n scope="col" { (title) }
+                            th.n { (title) }
                         }
-                        th scope="col" { "Changed" } th scope="col" { "Last jobs" }
+                        th { "Changed" } th { "Last jobs" }
                     }
                 }
                 tbody { @for batch in &items { (batch_row(batch, now_ms)) } }
@@ -192,9 +187,7 @@ fn last_job_links(batch: &BatchSnapshot, max: usize) -> Html {
     }
 }
 
-pub(crate) async fn show_batch(
-    request: DashboardRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show_batch(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let caller = request.caller();
     let name = request
@@ -233,7 +226,7 @@ pub(crate) async fn show_batch(
     let content = html! {
         div.job {
             div {
-                @if reloads { (live_timestamp(now_ms)) }
+                @if reloads { (live_timestamp(exact_time(now_ms * 1_000))) }
                 h1 { span.dim { "Batch" } " " code { (name) } }
                 @match &batch {
                     Some(batch) => (progress_summary(batch, has_last_job)),

@@ -7,10 +7,12 @@ use http::StatusCode;
 use maud::{Html, html};
 
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::bulks::{BulkOperation, BulkRequest};
 use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
 use crate::dashboard::address::redirect_to;
+use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::text::{format_count, format_jobs, from_now, link};
 use crate::dashboard::request::DashboardRequest;
 
@@ -20,7 +22,7 @@ pub(super) fn start(
     bulk_request: BulkRequest,
     path: &str,
     query: &QueryParams,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let api = &request.dashboard.api;
     let confirmed_jobs = request
         .field("count")
@@ -38,11 +40,7 @@ pub(super) fn start(
 }
 
 /// Stops the operation that the form names.
-pub(super) fn stop(
-    request: &DashboardRequest,
-    path: &str,
-    query: &QueryParams,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(super) fn stop(request: &DashboardRequest, path: &str, query: &QueryParams) -> RouteResult {
     let Some(bulk) = find_operation(request, request.field("bulk")) else {
         let detail =
             "this change runs on a runner that this page can’t reach, or has ended: try again";
@@ -134,7 +132,7 @@ fn progress_section(request: &DashboardRequest, bulk: &BulkOperation, action: &s
                 @if outcome.is_none() && bulk.may_be_stopped_by(request.caller()) {
                     form method="post" action=(action) {
                         (request.csrf_input())
-                        input type="hidden" name="bulk" value=(bulk.id);
+                        (hidden("bulk", bulk.id))
                         button.small name="action" value="stop" { "Stop" }
                     }
                 }

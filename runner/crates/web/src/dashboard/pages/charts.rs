@@ -18,10 +18,11 @@ use tokio::sync::Mutex;
 
 use self::sums::{AMONG_OTHERS, AttemptTotalsByBarAndKind, ChartTimeWindow, NO_DATA};
 use crate::api::ApiError;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::dashboard::parts::charts::{format_quantile, range_charts};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::marks::ChartEventMarkers;
+use crate::dashboard::parts::markup::{hidden, tab};
 use crate::dashboard::parts::text::{format_count, full_time, link};
 use crate::dashboard::request::DashboardRequest;
 
@@ -102,7 +103,7 @@ struct ChartsPageParams<'a> {
     now_minute: u64,
 }
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     request.check_unbound()?;
     let backend = request.store()?;
     let (verdict, snapshot) = backend.health_cache.read().await?;
@@ -253,10 +254,7 @@ impl<'a> ChartsPageParams<'a> {
             div.head {
                 nav.tabs aria-label="Range" {
                     @for other in RANGES {
-                        a href=(self.url(self.kind, other, u64::MAX))
-                            aria-current=[(other.name == range.name).then_some("true")] {
-                                (other.label)
-                            }
+                        (tab(&self.url(self.kind, other, u64::MAX), other.name == range.name, html! { (other.label) }))
                     }
                 }
                 p.row {
@@ -313,8 +311,8 @@ impl<'a> ChartsPageParams<'a> {
             form.filters action=(link("/charts", &[])) {
                 (choice("kind", "Kind", self.kind, kinds.clone()))
                 (choice("queue", "Kinds of the queue", self.queue, queues.collect()))
-                input type="hidden" name="range" value=(self.range.name);
-                input type="hidden" name="until" value=(self.until_param(self.window.until_minute));
+                (hidden("range", self.range.name))
+                (hidden("until", self.until_param(self.window.until_minute)))
                 button { "Show" }
             }
         }
@@ -360,7 +358,7 @@ impl<'a> ChartsPageParams<'a> {
             "p99 start delay",
         ];
         let mut rows: Vec<_> = sums.by_kind.iter().collect();
-        rows.sort_by_key(|(kind, counts)| (*kind == OTHERS, Reverse(counts.runs())));
+        rows.sort_by_key(|(kind, counts)| (*kind == OTHERS, Reverse(counts.attempts())));
 
         html! {
             section #kinds {
@@ -371,16 +369,16 @@ impl<'a> ChartsPageParams<'a> {
                     table.cards {
                         thead {
                             tr {
-                                th scope="col" { "Kind" }
+                                th { "Kind" }
                                 @for head in ["Runs", "Failed"].iter().chain(&TIMES) {
-                                    th.n scope="col" { (head) }
+                                    th.n { (head) }
                                 }
                             }
                         }
                         tbody {
                             @for (kind, counts) in rows {
-                                @let runs = counts.runs();
-                                @let failed = counts.failed();
+                                @let runs = counts.attempts();
+                                @let failed = counts.failed_or_lost();
                                 @let times = [&counts.run, &counts.start_delay].map(|buckets| [(buckets, 0.5), (buckets, 0.99)]);
                                 tr {
                                     th scope="row" {

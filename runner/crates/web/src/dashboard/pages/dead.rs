@@ -11,21 +11,23 @@ use hourhand_admin::operate::dead::{
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::{JobState, JobView};
+use hourhand_core::names::JobId;
 use hourhand_core::names::Name;
-use hourhand_store::{ConcurrencyKeyStatus, JobChange, JobListQuery, JobRef};
+use hourhand_store::{ConcurrencyKeyStatus, JobChange, JobListQuery};
 use http::StatusCode;
 use maud::{Html, html};
 
 use super::bulk;
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
+use crate::api::RouteResult;
 use crate::api::bulks::BulkRequest;
-use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::badges::count_dead_letters;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{
     format_count, format_count_with_noun, format_failure, job_url, link, time, truncated_link,
@@ -47,7 +49,8 @@ const ERROR_SHOWN: usize = 300;
 
 /// The newest dead letter of a group.
 struct DeadLetterExample {
-    job: JobRef,
+    url: String,
+    id: JobId,
     /// The headline of its error.
     message: String,
     /// The keys that the dead letters of the whole group hold.
@@ -72,7 +75,7 @@ struct DeadLetterGroups {
     stopped_at_ms: Option<u64>,
 }
 
-pub(crate) async fn show(mut request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(mut request: DashboardRequest) -> RouteResult {
     if !request.caller().may_read_payloads {
         // Texts of errors may quote payloads.
         let params = request.query.with(&[("state", "dead"), ("bulk", "")]);
@@ -138,13 +141,13 @@ pub(crate) async fn show(mut request: DashboardRequest) -> Result<BufferedHttpRe
                 table.cards {
                     thead {
                         tr {
-                            th.n scope="col" { "Number" }
-                            th scope="col" { "Kind" }
-                            th scope="col" { "Error" }
-                            th scope="col" { "First" }
-                            th scope="col" { "Last" }
-                            th scope="col" { "Example" }
-                            th scope="col" { span.sr { "Actions" } }
+                            th.n { "Number" }
+                            th { "Kind" }
+                            th { "Error" }
+                            th { "First" }
+                            th { "Last" }
+                            th { "Example" }
+                            th { span.sr { "Actions" } }
                         }
                     }
                     tbody {
@@ -229,12 +232,9 @@ impl DeadLetterGroups {
                 Some(error) => headline(&error.message),
                 None => NO_ERROR_GROUP.to_owned(),
             };
-            let job = JobRef {
-                queue: view.job.queue.clone(),
-                id: view.job.id.clone(),
-            };
             DeadLetterExample {
-                job,
+                url: job_url(&view.job.queue, &view.job.id),
+                id: view.job.id.clone(),
                 message: message.chars().take(ERROR_SHOWN).collect(),
                 held_keys: Vec::new(),
             }
@@ -335,7 +335,7 @@ fn group_row(
             td data-label="first" { (time(stats.first_ms, now_ms)) }
             td data-label="last" { (time(stats.last_ms, now_ms)) }
             td data-label="example" {
-                (truncated_link(&job_url("/job", &example.job), example.job.id.as_str()))
+                (truncated_link(&example.url, example.id.as_str()))
             }
             td.act {
                 @if request.may_change() && !is_count_exact {
@@ -345,12 +345,12 @@ fn group_row(
                 } @else if request.may_change() {
                     form method="post" action=(page_url(request)) {
                         (request.csrf_input())
-                        input type="hidden" name="kind" value=(kind);
-                        input type="hidden" name="queue" value=(queue);
-                        input type="hidden" name="group" value=(error);
-                        input type="hidden" name="until" value=(all.until_ms);
-                        input type="hidden" name="last" value=(stats.last_ms);
-                        input type="hidden" name="count" value=(stats.count);
+                        (hidden("kind", kind))
+                        (hidden("queue", queue))
+                        (hidden("group", error))
+                        (hidden("until", all.until_ms))
+                        (hidden("last", stats.last_ms))
+                        (hidden("count", stats.count))
                         button.small name="action" value="retry" { "Retry " (how_many) } " "
                         button.small.bad type="button" popovertarget=(id) {
                             "Delete " (how_many) "…"
@@ -381,7 +381,7 @@ fn group_row(
 }
 
 /// Starts to retry or delete a group of dead letters, or stops such an operation.
-pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     let (action, change_until): (_, fn(u64) -> JobChange) =
         match request.field("action").unwrap_or_default() {
             "retry" => (BulkAction::Retry, JobChange::RequeueDead),

@@ -10,13 +10,14 @@ use hourhand_store::store_view::StoreStatsSnapshot;
 use maud::{Html, html};
 
 use crate::api::ApiError;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::{hidden, table_head};
 use crate::dashboard::parts::text::{format_count_with_noun, link, time, with_code};
 use crate::dashboard::request::DashboardRequest;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     request.check_unbound()?;
     let chosen: Option<FleetEventType> = request.query.parsed("sort")?;
     let backend = request.store()?;
@@ -43,13 +44,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
                 p.dim { "None." }
             } @else {
                 table.cards.history {
-                    thead {
-                        tr {
-                            @for head in ["Time", "Sort", "Event", "By"] {
-                                th scope="col" { (head) }
-                            }
-                        }
-                    }
+                    (table_head(&["Time", "Sort", "Event", "By"]))
                     tbody { @for event in &events { (event_row(&request, event, snapshot.counts.now_ms)) } }
                 }
             }
@@ -59,9 +54,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
     Ok(PageLayout::new("Events", "/events").render(&request, &content))
 }
 
-pub(crate) async fn acknowledge(
-    request: DashboardRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn acknowledge(request: DashboardRequest) -> RouteResult {
     request.check_unbound()?;
     let backend = request.store()?;
     let id = request
@@ -146,7 +139,7 @@ fn event_row(request: &DashboardRequest, event: &FleetEventRecord, now_ms: u64) 
                 } @else if request.may_change() && can_be_acknowledged {
                     form method="post" action=(link("/events", &[])) {
                         (request.csrf_input())
-                        input type="hidden" name="event" value=(event.id);
+                        (hidden("event", &event.id))
                         button.small.main[event.needs_acknowledgement()] { "Acknowledge" }
                     }
                 }

@@ -16,6 +16,7 @@ use http::header::CONTENT_DISPOSITION;
 use maud::{Html, html};
 
 use super::jobs::job_state_badge;
+use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::jobs::{change_job_as, edit_job_as};
@@ -27,9 +28,10 @@ use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::parts::content::{self, plain_text};
 use crate::dashboard::parts::fields::{self, Autofocus, FormError, FormFieldRenderer};
 use crate::dashboard::parts::layout::PageLayout;
-use crate::dashboard::parts::text::{
-    format_micros, from_now, full_time, job_url, link, live_timestamp,
-};
+use crate::dashboard::parts::markup::live_timestamp;
+use crate::dashboard::parts::text::exact_time;
+use crate::dashboard::parts::text::format_count_with_noun;
+use crate::dashboard::parts::text::{format_micros, from_now, full_time, job_url, link};
 use crate::dashboard::parts::{attempts, related, steps, timeline};
 use crate::dashboard::request::DashboardRequest;
 
@@ -39,7 +41,7 @@ pub(crate) const DOWNLOAD_PARAMS: &[&str] = &["queue", "id", "view"];
 /// The longest payload that the page offers to edit, in bytes.
 pub(crate) const EDITABLE_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     render_job_page(&request, None).await
 }
 
@@ -55,10 +57,7 @@ async fn load_job(
 }
 
 /// `form_error` is that of a submitted due time.
-async fn render_job_page(
-    request: &DashboardRequest,
-    form_error: Option<FormError>,
-) -> Result<BufferedHttpResponse, ApiError> {
+async fn render_job_page(request: &DashboardRequest, form_error: Option<FormError>) -> RouteResult {
     let backend = request.store()?;
     let (job_ref, mut view) = load_job(request, &backend).await?;
 
@@ -89,7 +88,7 @@ async fn render_job_page(
     let content = html! {
         div.job {
             div {
-                @if !is_finished { (live_timestamp(now_ms)) }
+                @if !is_finished { (live_timestamp(exact_time(now_ms * 1_000))) }
                 h1 { span.dim { (view.job.kind) } " " code #job-id { (job_ref.id) } }
                 p #state { (job_state_badge(&view)) @if is_waiting { "," } " " (state_details(&view, now_ms)) }
                 @for wait in &waits { p.dim { "Waits for " (related::linked_wait(&view, wait)) } }
@@ -164,11 +163,7 @@ fn is_runner_live(snapshot: &StoreStatsSnapshot, name: Option<&String>) -> bool 
 /// The timing and the attempts of a job, as a phrase that follows its state.
 fn state_details(view: &JobView, now_ms: u64) -> Html {
     if let Some(ended_us) = finished_us(view) {
-        let attempts = if view.attempt == 1 {
-            "1 attempt".to_owned()
-        } else {
-            format!("{} attempts", view.attempt)
-        };
+        let attempts = format_count_with_noun(view.attempt.into(), "attempt");
         return html! {
             @if view.state == JobState::Completed {
                 @if let Some(us) = duration_us(view) { "in " (format_micros(us)) ", " }
@@ -205,7 +200,7 @@ fn action_buttons(request: &DashboardRequest, job_ref: &JobRef, view: &JobView) 
     let payload = plain_text(&view.job.payload).filter(|text| !is_read_only && can_be_edited(text));
 
     html! {
-        form.row method="post" action=(job_url("/job", job_ref)) {
+        form.row method="post" action=(job_url(&job_ref.queue, &job_ref.id)) {
             (request.csrf_input())
             (ShownItemFingerprint::for_job_page(view).hidden_input())
             @if is_waiting { (ShownItemFingerprint::for_payload(view).hidden_input()) }
@@ -275,7 +270,7 @@ fn due_form(
 ) -> Html {
     let is_open = fields.has_error();
     html! {
-        form method="post" action=(job_url("/job", job_ref)) {
+        form method="post" action=(job_url(&job_ref.queue, &job_ref.id)) {
             (request.csrf_input())
             (ShownItemFingerprint::for_job_page(view).hidden_input())
             div.fields #ask-due popover[!is_open] role=(if is_open { "group" } else { "dialog" })
@@ -360,7 +355,7 @@ fn facts_section(view: &JobView, now_ms: u64) -> Html {
 }
 
 /// Applies the form's action to the job, unless the job has changed since the page was loaded.
-pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     let action = request.field("action").unwrap_or_default();
     if !matches!(action, "cancel" | "run-now" | "reschedule") {
         request.caller().check_role(TokenRole::Admin)?;
@@ -413,7 +408,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
                 again,
             )
             .await?;
-            return Ok(redirect_to(&job_url("/job", &job_ref)));
+            return Ok(redirect_to(&job_url(&job_ref.queue, &job_ref.id)));
         }
         other => return Err(ApiError::bad_request(format!("unknown action {other:?}"))),
     };
@@ -443,7 +438,7 @@ async fn run_now(
     backend: &StoreWithCaches,
     job_ref: &JobRef,
     view: &JobView,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     // A new due time would put a job that has become due behind the others.
     if view.state != JobState::Ready {
         reschedule(request, job_ref, DueTime::NOW).await?;
@@ -456,10 +451,7 @@ async fn run_now(
 }
 
 /// Sets the submitted due time, or shows the page again with the error in that field.
-async fn reschedule_from_form(
-    request: &DashboardRequest,
-    job_ref: &JobRef,
-) -> Result<BufferedHttpResponse, ApiError> {
+async fn reschedule_from_form(request: &DashboardRequest, job_ref: &JobRef) -> RouteResult {
     let missing = || FormError::invalid_input("due", "expected a delay or a time, got none");
     let due = match fields::parse_due(request).and_then(|due| due.ok_or_else(missing)) {
         Ok(due) => due,
@@ -467,7 +459,7 @@ async fn reschedule_from_form(
     };
 
     reschedule(request, job_ref, due).await?;
-    Ok(redirect_to(&job_url("/job", job_ref)))
+    Ok(redirect_to(&job_url(&job_ref.queue, &job_ref.id)))
 }
 
 async fn reschedule(
@@ -513,15 +505,11 @@ fn restore_line_ends(text: &str, stored: &[u8]) -> String {
     }
 }
 
-pub(crate) async fn download_payload(
-    request: DashboardRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn download_payload(request: DashboardRequest) -> RouteResult {
     download(&request, "payload", |view| Some(view.job.payload.clone())).await
 }
 
-pub(crate) async fn download_result(
-    request: DashboardRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn download_result(request: DashboardRequest) -> RouteResult {
     download(&request, "result", |view| view.result.clone()).await
 }
 
@@ -530,7 +518,7 @@ async fn download(
     request: &DashboardRequest,
     part_name: &str,
     select: impl Fn(&JobView) -> Option<Bytes>,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     if !request.caller().may_read_payloads {
         return Err(ApiError::forbidden(
             "this token may not see payloads, results and logs",

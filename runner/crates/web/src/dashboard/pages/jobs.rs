@@ -14,7 +14,7 @@ use maud::{Html, html};
 use super::bulk;
 use super::overview::pause_form;
 use crate::api::ApiError;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::api::query::QueryParams;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::{redact_job, search_visible_jobs};
@@ -59,6 +59,7 @@ pub(crate) const RETRIES_PARAMS: &[&str] = &[
 
 /// Jobs on a page.
 const PAGE_SIZE: usize = 100;
+pub(super) const UNFINISHED_STATES: &str = "scheduled,ready,blocked,running";
 pub(super) const FINISHED_STATES: &str = "completed,cancelled,dead";
 
 /// Defines a section of the list.
@@ -94,7 +95,7 @@ const ALL_JOBS_SECTIONS: &[JobListSectionSpec] = &[
 const TEXT_SEARCH_SECTIONS: &[JobListSectionSpec] = &[
     JobListSectionSpec {
         title: "Unfinished",
-        states: "scheduled,ready,blocked,running",
+        states: UNFINISHED_STATES,
         limit: PAGE_SIZE,
     },
     JobListSectionSpec {
@@ -180,23 +181,19 @@ fn section_params<'a>(cursor: &'a str, states: &'a str) -> Vec<(&'static str, &'
     params
 }
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     JobListPageRequest::new(request, "/jobs").show().await
 }
 
-pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     JobListPageRequest::new(request, "/jobs").submit().await
 }
 
-pub(crate) async fn show_retries(
-    request: DashboardRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show_retries(request: DashboardRequest) -> RouteResult {
     JobListPageRequest::new(request, "/retries").show().await
 }
 
-pub(crate) async fn submit_retries(
-    request: DashboardRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit_retries(request: DashboardRequest) -> RouteResult {
     JobListPageRequest::new(request, "/retries").submit().await
 }
 
@@ -230,7 +227,7 @@ impl JobListPageRequest {
         JobFilter::from_params(&params, &*self.request.store()?.store).await
     }
 
-    async fn show(self) -> Result<BufferedHttpResponse, ApiError> {
+    async fn show(self) -> RouteResult {
         if let Some(action) = self.request.query.parsed("all")? {
             return all::show_confirmation(&self, action).await;
         }
@@ -241,7 +238,7 @@ impl JobListPageRequest {
     }
 
     /// Applies the form's action to all jobs of the filter, or to the selected ones.
-    async fn submit(self) -> Result<BufferedHttpResponse, ApiError> {
+    async fn submit(self) -> RouteResult {
         if let Some(action) = self.request.query.parsed("all")? {
             return all::start(&self, action).await;
         }
@@ -264,7 +261,7 @@ impl JobListPageRequest {
             .redirect_with_notice(self.path, &query.pairs(), &notice))
     }
 
-    async fn render(&self) -> Result<BufferedHttpResponse, ApiError> {
+    async fn render(&self) -> RouteResult {
         let request = &self.request;
         let backend = request.store()?;
         let snapshot = backend.stats_cache.look().await?;

@@ -13,12 +13,14 @@ use maud::{Html, html};
 
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
 use super::jobs::table::plain_job_table;
+use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
-use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::page::redact_job;
 use crate::api::{ApiError, StoreWithCaches};
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::{count_cell, filter_field, filter_form};
 use crate::dashboard::parts::related::{key_url, linked_job};
+use crate::dashboard::parts::text::job_url;
 use crate::dashboard::parts::text::{format_count, format_jobs, link, truncated_link};
 use crate::dashboard::request::DashboardRequest;
 
@@ -32,7 +34,7 @@ const QUEUES_MAX: usize = 20;
 /// Most queues and kinds in which a key is looked up.
 const LOOKUPS_MAX: usize = 2_000;
 
-pub(crate) async fn show_list(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show_list(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let params = trim_params(&request.query);
     let key = key_param(&request)?;
@@ -69,17 +71,10 @@ pub(crate) async fn show_list(request: DashboardRequest) -> Result<BufferedHttpR
 
     let content = html! {
         h1 { "Keys" }
-        form.filters action=(link("/keys", &[])) aria-label="Filter" {
-            div {
-                label for="f-queue" { "Queue" }
-                input #f-queue name="queue" value=[params.text("queue")] list="queue-names";
-            }
-            div {
-                label for="f-key" { "Key" }
-                input #f-key name="key" value=[key] placeholder="full name";
-            }
-            button.main { "Filter" } " " a.button href=(link("/keys", &[])) { "Reset" }
-        }
+        (filter_form("/keys", html! {
+            (filter_field("queue", "Queue", &params, ""))
+            (filter_field("key", "Key", &params, "full name"))
+        }))
         (names.datalists())
         (names.did_you_mean_links("/keys"))
         (results)
@@ -277,11 +272,11 @@ fn keys_table(caller: &ApiCaller, keys: &[ConcurrencyKeyStatus], now_ms: u64) ->
         table.cards.jobs {
             thead {
                 tr {
-                    th scope="col" { "Key" } th scope="col" { "Type" } th scope="col" { "Queue" }
-                    th.n scope="col" { "Due" }
-                    th.n scope="col" { "Not due yet" }
-                    th.n scope="col" { "Oldest" }
-                    th scope="col" { "Waits for" } th scope="col" { "First job" }
+                    th { "Key" } th { "Type" } th { "Queue" }
+                    th.n { "Due" }
+                    th.n { "Not due yet" }
+                    th.n { "Oldest" }
+                    th { "Waits for" } th { "First job" }
                 }
             }
             tbody {
@@ -300,8 +295,8 @@ fn keys_table(caller: &ApiCaller, keys: &[ConcurrencyKeyStatus], now_ms: u64) ->
                             }
                         }
                         td.dim data-label="queue" { span.name title=(queue) { (queue) } }
-                        td.n.zero[status.due == 0] data-label="due" { (format_count(status.due)) }
-                        td.n.zero[not_due == 0] data-label="not due yet" { (format_count(not_due)) }
+                        (count_cell("due", status.due))
+                        (count_cell("not due yet", not_due))
                         td.n data-label="for the oldest" {
                             @if let Some(age) = oldest_due_age(status, now_ms) { (age) }
                         }
@@ -372,8 +367,7 @@ fn first_job(
 }
 
 fn truncated_job_link(queue: &Name, id: &JobId) -> Html {
-    let url = link("/job", &[("queue", queue.as_str()), ("id", id.as_str())]);
-    truncated_link(&url, id.as_str())
+    truncated_link(&job_url(queue, id), id.as_str())
 }
 
 fn unused_key_notice(queue: Option<&Name>, key: &str) -> Html {
@@ -389,7 +383,7 @@ fn unused_key_notice(queue: Option<&Name>, key: &str) -> Html {
     }
 }
 
-pub(crate) async fn show_key(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show_key(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let caller = request.caller();
     let queue = request.parse_allowed_queue(request.query.text("queue").unwrap_or_default())?;

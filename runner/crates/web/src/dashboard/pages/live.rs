@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::{FutureExt, stream};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, Response};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
@@ -19,7 +19,6 @@ use crate::api::ApiError;
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::TokenRole;
 use crate::dashboard::DashboardState;
-use crate::dashboard::security_headers::with_security_headers;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,11 +41,11 @@ pub(crate) async fn stream(
     let (head, _) = request.into_parts();
     let session = match authorize_viewer(&dashboard, &head.headers).await {
         Ok(session) => session,
-        Err(error) => return with_security_headers(error.to_response()),
+        Err(error) => return error.to_response(),
     };
     let Ok(permit) = Arc::clone(&dashboard.viewer_permits).try_acquire_owned() else {
         let detail = "too many pages are live: this one stays as it is until it is loaded again";
-        return with_security_headers(ApiError::unavailable(detail).to_response());
+        return ApiError::unavailable(detail).to_response();
     };
 
     let viewer = OverviewSseSubscriber {
@@ -65,11 +64,12 @@ pub(crate) async fn stream(
             .map(|next| next.ok().flatten())
     });
 
-    let mut response = Response::new(Body::from_stream(messages));
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    with_security_headers(response)
+    // The second header makes nginx pass on each message at once.
+    let headers = [
+        ("content-type", "text/event-stream"),
+        ("x-accel-buffering", "no"),
+    ];
+    (headers, Body::from_stream(messages)).into_response()
 }
 
 /// Waits for the next part of the stream.

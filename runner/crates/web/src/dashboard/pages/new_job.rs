@@ -6,14 +6,14 @@ use std::str::FromStr;
 use hourhand_client::AcceptedJob;
 use hourhand_core::hex;
 use hourhand_core::job::{DueTime, NewJob, OnConflict};
+use hourhand_store::EnqueueDisposition;
 use hourhand_store::checks::random_text;
-use hourhand_store::{EnqueueDisposition, JobRef};
 use http::{HeaderMap, HeaderValue};
 use maud::html;
 use sha2::{Digest, Sha256};
 
 use super::schedule::reasons_jobs_would_wait;
-use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::enqueue;
@@ -22,6 +22,7 @@ use crate::dashboard::parts::fields::{
     self, Autofocus, FormError, FormFieldRenderer, trimmed_field,
 };
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::text::{job_url, link};
 use crate::dashboard::request::DashboardRequest;
 
@@ -30,7 +31,7 @@ pub(crate) const PARAMS: &[&str] = &["kind", "queue"];
 /// The length of the random value that distinguishes one loaded form from another.
 const NONCE_LEN: usize = 20;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     request.caller().check_role(TokenRole::Enqueue)?;
     render_form(&request, None, "").await
 }
@@ -40,7 +41,7 @@ async fn render_form(
     request: &DashboardRequest,
     form_error: Option<FormError>,
     warning: &str,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let fields = FormFieldRenderer::new(request, form_error);
     // The nonce stays after an error, because the job may have been enqueued all the same.
     let nonce = match trimmed_field(request, "once") {
@@ -53,7 +54,7 @@ async fn render_form(
         h1 { "New job" }
         form.fields method="post" action=(link("/new-job", &[])) {
             (request.csrf_input())
-            input type="hidden" name="once" value=(nonce);
+            (hidden("once", &nonce))
             (fields.form_error())
             @if !warning.is_empty() {
                 p.late.whole role="alert" { "Not enqueued yet: " (warning) "." }
@@ -82,7 +83,7 @@ async fn render_form(
 }
 
 /// Enqueues the form's job. If the job would not start, first asks the user to confirm a warning.
-pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     if let Ok(job) = job_from_form(&request) {
         let warning = reasons_jobs_would_wait(&request, &job.kind, &job.queue)
             .await
@@ -122,11 +123,7 @@ async fn enqueue(request: &DashboardRequest) -> Result<BufferedHttpResponse, For
         return Err(FormError::in_field("id", error));
     }
 
-    let job_ref = JobRef {
-        queue: job.queue.clone(),
-        id: stored.id,
-    };
-    Ok(redirect_to(&job_url("/job", &job_ref)))
+    Ok(redirect_to(&job_url(&job.queue, &stored.id)))
 }
 
 fn job_from_form(request: &DashboardRequest) -> Result<NewJob, FormError> {

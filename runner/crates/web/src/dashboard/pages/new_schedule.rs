@@ -7,14 +7,14 @@ use hourhand_admin::operate::schedules;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{
-    Schedule, ScheduleOrigin, ScheduleRecord, SpentSchedulePeriods, UnparsedSchedule,
+    Schedule, ScheduleRecord, SpentSchedulePeriods, UnparsedSchedule,
 };
 use hourhand_store::Store;
 use maud::{Html, html};
 
 use super::schedule::{next_times_list, render_warnings};
 use super::schedules::{describe_times, schedule_fingerprint};
-use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::schedules::{name_taken_error, scope_to_caller};
@@ -26,7 +26,7 @@ use crate::dashboard::request::DashboardRequest;
 
 const PREVIEWED_TIMES: usize = 5;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     request.caller().check_role(TokenRole::Admin)?;
     Ok(render_form(&request, None, None).await)
 }
@@ -106,7 +106,7 @@ async fn render_form(
     fields.with_error_status(page)
 }
 
-pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     match preview_or_add(&request).await {
         Ok(answer) => Ok(answer),
         Err(form_error) => Ok(render_form(&request, Some(form_error), None).await),
@@ -182,17 +182,7 @@ async fn add_without_replacing(
     name: &Name,
     schedule: &Schedule,
 ) -> Result<(), FormError> {
-    let guard = |existing: &ScheduleRecord| {
-        // A form that is sent twice finds its own schedule.
-        let is_repeat = existing.schedule == *schedule
-            && matches!(existing.origin, ScheduleOrigin::Added { .. });
-        if is_repeat {
-            Ok(())
-        } else {
-            Err(name_taken_error(name))
-        }
-    };
-
+    let guard = |_: &ScheduleRecord| Err(name_taken_error(name));
     let added = schedules::add(store, name, schedule, &request.caller().source(), &guard).await;
     let result = match added {
         Err(error) if error.code == ExitCode::Conflict => {

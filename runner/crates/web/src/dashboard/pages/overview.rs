@@ -15,9 +15,9 @@ use http::StatusCode;
 use maud::{Html, html};
 
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
-use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::page::REDACTED_RUNNER;
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::overview_snapshot::OverviewSnapshot;
@@ -26,6 +26,7 @@ use crate::dashboard::parts::charts;
 use crate::dashboard::parts::due_chart::due_chart;
 use crate::dashboard::parts::layout::{PageLayout, title_element};
 use crate::dashboard::parts::marks::ChartEventMarkers;
+use crate::dashboard::parts::markup::{copyable_command, count_cell, hidden, live_timestamp};
 use crate::dashboard::parts::text::{
     clock_time, format_count, format_retrying, from_now, link, runner_link,
 };
@@ -42,7 +43,7 @@ const RUNNERS_MAX: usize = 200;
 /// Kinds in one cell.
 const KINDS_SHOWN: usize = 12;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let verdict = backend.health_cache.latest().await;
     let problems = VisibleFleetProblems::new(&verdict, request.caller());
@@ -66,10 +67,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
         viewer: &request.session,
     });
     let content = html! {
-        p.as-of {
-            span { span #live-word { "As of" } " " (snapshot_time(&verdict)) }
-            button #live-pause type="button" hidden { "Pause updates" }
-        }
+        (live_timestamp(snapshot_time(&verdict)))
         (problems.render())
         (charts_section(&verdict, overview.as_deref(), request.caller()))
         div.beside { (tables(renderer.as_ref())) }
@@ -175,17 +173,15 @@ pub(super) fn pause_form(viewer: &BrowserSession, counts: &QueueCounts) -> Html 
 
     html! {
         form method="post" action=(link("/", &[])) {
-            input type="hidden" name="form" value=(viewer.form_key);
-            input type="hidden" name="queue" value=(counts.queue);
+            (hidden("form", &viewer.form_key))
+            (hidden("queue", &counts.queue))
             button.small name="action" value=(action) aria-label={ (label) " " (counts.queue) } { (label) }
         }
     }
 }
 
 /// Pauses or resumes a queue.
-pub(crate) async fn pause_or_resume(
-    request: DashboardRequest,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn pause_or_resume(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let queue = request.parse_allowed_queue(request.field("queue").unwrap_or_default())?;
     let pauses = match request.field("action") {
@@ -250,17 +246,17 @@ impl OverviewTableRenderer<'_> {
                 table.cards {
                     thead {
                         tr {
-                            th scope="col" { "Queue" } th scope="col" { "State" }
-                            th.n scope="col" { "Scheduled" }
-                            th.n scope="col" { "Ready" }
-                            th.n scope="col" { "Blocked" }
-                            th.n scope="col" { "Running" }
-                            th.n scope="col" { "Retrying" }
-                            th.n scope="col" { "Dead" }
-                            th.n scope="col" { "Completed" wbr; "/min" }
-                            th.n scope="col" { "Failed" wbr; "/min" }
-                            th scope="col" { "First due" }
-                            th scope="col" { span.sr { "Actions" } }
+                            th { "Queue" } th { "State" }
+                            th.n { "Scheduled" }
+                            th.n { "Ready" }
+                            th.n { "Blocked" }
+                            th.n { "Running" }
+                            th.n { "Retrying" }
+                            th.n { "Dead" }
+                            th.n { "Completed" wbr; "/min" }
+                            th.n { "Failed" wbr; "/min" }
+                            th { "First due" }
+                            th { span.sr { "Actions" } }
                         }
                     }
                     tbody { @for index in indexes { (self.queue_row(index)) } }
@@ -389,13 +385,13 @@ impl OverviewTableRenderer<'_> {
                     table.cards {
                         thead {
                             tr {
-                                th scope="col" { "Runner" } th scope="col" { "Heartbeat" }
-                                th scope="col" { "Slots in use" }
+                                th { "Runner" } th { "Heartbeat" }
+                                th { "Slots in use" }
                                 @if !is_bound {
-                                    th scope="col" { "Failed in " (RECENT_MINUTES) " min" }
-                                    th scope="col" { "Kinds" }
+                                    th { "Failed in " (RECENT_MINUTES) " min" }
+                                    th { "Kinds" }
                                 }
-                                th scope="col" { "Version" }
+                                th { "Version" }
                             }
                         }
                         tbody {
@@ -409,11 +405,6 @@ impl OverviewTableRenderer<'_> {
             }
         }
     }
-}
-
-fn count_cell(label: &str, count: u64) -> Html {
-    let class = if count == 0 { "n zero" } else { "n" };
-    html! { td class=(class) data-label=(label) { (format_count(count)) } }
 }
 
 /// The colour and the words for the last heartbeat of a runner.
@@ -507,11 +498,7 @@ fn first_steps(store_flags: &str) -> Html {
                 @for (step, (instruction, command)) in (1..).zip(steps) {
                     li {
                         p { (instruction) }
-                        div.command {
-                            pre.box id=(format!("command-{step}")) { (command) }
-                            button type="button" data-copy=(format!("#command-{step}"))
-                                aria-label=(format!("Copy command {step}")) hidden { "Copy" }
-                        }
+                        (copyable_command(step, &command))
                     }
                 }
             }

@@ -11,10 +11,10 @@ use hourhand_store::store_view::StoreStatsSnapshot;
 use hourhand_util::phrases::human_duration;
 use maud::{Html, html};
 
-use super::jobs::{FINISHED_STATES, search_progress_note, table};
+use super::jobs::{FINISHED_STATES, UNFINISHED_STATES, search_progress_note, table};
 use super::overview::{failed_attempts_label, heartbeat_status};
 use crate::api::ApiError;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
 use crate::dashboard::parts::layout::PageLayout;
@@ -24,7 +24,7 @@ use crate::dashboard::request::DashboardRequest;
 /// Jobs in each list.
 const JOBS_SHOWN: usize = 20;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     request.check_unbound()?;
     let name = request
         .query
@@ -40,18 +40,17 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
     let loss = events.find(|event| event.sort == FleetEventType::RunnerLost && event.name == name);
 
     let lists = [
-        ("Running", "/jobs", [("runner", name), ("state", "running")]),
+        ("Running", [("runner", name), ("state", "running")]),
         (
-            "Failed here, and retrying",
-            "/retries",
-            [("failed_on", name), ("state", "")],
+            "Failed or lost here, and unfinished",
+            [("failed_on", name), ("state", UNFINISHED_STATES)],
         ),
         (
-            "Failed here, and finished",
-            "/jobs",
+            "Failed or lost here, and finished",
             [("failed_on", name), ("state", FINISHED_STATES)],
         ),
     ];
+
     let content = html! {
         div.head {
             h1 { span.dim { "Runner " } (name) }
@@ -64,8 +63,8 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
         }
         @if sessions.is_empty() { p.late { "No runner with this name is registered now." } }
         @for session in sessions { (session_facts(session, &snapshot)) }
-        @for (title, path, filter) in lists {
-            section { h2 { (title) } (job_list_preview(&request, path, &filter, now_ms).await?) }
+        @for (title, filter) in lists {
+            section { h2 { (title) } (job_list_preview(&request, &filter, now_ms).await?) }
         }
     };
 
@@ -118,15 +117,13 @@ fn session_facts(session: &SessionSnapshot, snapshot: &StoreStatsSnapshot) -> Ht
     }
 }
 
-/// The start of the list at this path, with a link to the rest.
+/// The start of the list with this filter, with a link to the rest.
 async fn job_list_preview(
     request: &DashboardRequest,
-    path: &str,
     filter: &[(&str, &str)],
     now_ms: u64,
 ) -> Result<Html, ApiError> {
-    let retrying = if path == "/retries" { "true" } else { "" };
-    let params = request.query.with(filter).with(&[("retrying", retrying)]);
+    let params = request.query.with(filter);
     let JobFilter {
         mut query,
         mut search,
@@ -146,7 +143,7 @@ async fn job_list_preview(
         @if found.cursor.is_some() || !rest.is_empty() {
             p.row.more {
                 @if found.is_cut_short { (search_progress_note(&found, now_ms)) }
-                a.button href=(link(path, filter)) { "Show more" }
+                a.button href=(link("/jobs", filter)) { "Show more" }
             }
         }
     })

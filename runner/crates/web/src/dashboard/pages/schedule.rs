@@ -6,13 +6,14 @@ use futures_util::future::try_join_all;
 use hourhand_admin::json::job_out::duration_us;
 use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleFireTimeOut};
 use hourhand_admin::operate::schedules::listed::ValidAndBrokenSchedules;
+use hourhand_core::job::JobState;
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_lane_served;
+use hourhand_handlers::schedule::MISSED_REASON;
 use hourhand_handlers::schedule::{
     MissedSlotPolicy, OverlapPolicy, Schedule, ScheduleRecord, ScheduleTimes, slot_id,
 };
-use hourhand_store::JobRef;
 use hourhand_util::document::format_duration_ms;
 use maud::{Html, html};
 
@@ -21,18 +22,18 @@ use super::schedules::{
     self, action_form, broken_list, describe_times, last_run_label, next_run_label, origin_label,
 };
 use crate::api::ApiError;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::api::routes::page::{check_job_visible, redact_job};
 use crate::api::routes::schedules::visible_schedules;
-use crate::dashboard::parts::content::escape_keeping_cr;
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::text_box;
 use crate::dashboard::parts::text::{format_micros, job_url, last_error, link};
 use crate::dashboard::request::DashboardRequest;
 
 /// How many past times the page looks up.
 const PAST_RUNS_SHOWN: usize = 10;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     let Some(name) = request.query.parsed::<Name>("name")? else {
         return schedules::show(request).await;
     };
@@ -89,9 +90,7 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
                 @if request.caller().may_read_payloads && !schedule.payload.is_empty() {
                     section {
                         h2 { "Payload" }
-                        pre.box tabindex="0" role="region" aria-label="Payload" {
-                            "\n" (escape_keeping_cr(&schedule.payload))
-                        }
+                        (text_box("Payload", &schedule.payload))
                     }
                 }
             }
@@ -229,11 +228,14 @@ async fn last_runs_section(
 
     let mut rows = Vec::new();
     for ((slot, _), mut views) in ids.iter().zip(found) {
+        let time = times.format_local(*slot);
         if let Some(mut view) = views.pop()
             && check_job_visible(&view, request.caller()).is_ok()
         {
             redact_job(&mut view, request.caller());
-            rows.push(run_row(request, &times.format_local(*slot), &view));
+            rows.push(run_row(request, &time, &view));
+        } else if record.spent.was_missed(*slot) {
+            rows.push(html! { tr { td.when { (time) } td.late { "missed" } td {} td.long { (MISSED_REASON) } } });
         }
     }
 
@@ -251,10 +253,10 @@ async fn last_runs_section(
                 table.cards {
                     thead {
                         tr {
-                            th scope="col" { "Time" }
-                            th scope="col" { "State" }
-                            th.n scope="col" { "Ran" }
-                            th scope="col" { "Error" }
+                            th { "Time" }
+                            th { "State" }
+                            th.n { "Ran" }
+                            th { "Error" }
                         }
                     }
                     tbody { @for row in rows { (row) } }
@@ -269,16 +271,18 @@ async fn last_runs_section(
 }
 
 fn run_row(request: &DashboardRequest, time: &str, view: &JobView) -> Html {
-    let job_ref = JobRef {
-        queue: view.job.queue.clone(),
-        id: view.job.id.clone(),
-    };
     html! {
         tr {
-            td.when { a href=(job_url("/job", &job_ref)) { (time) } }
+            td.when { a href=(job_url(&view.job.queue, &view.job.id)) { (time) } }
             td { (job_state_badge(view)) }
             td.n { @if let Some(us) = duration_us(view) { (format_micros(us)) } }
-            td.long { @if let Some(error) = last_error(view, request.caller()) { (error) } }
+            td.long { @if let Some(error) = last_error(view, request.caller()) {
+                    (error)
+                } @else if view.state == JobState::Cancelled
+                    && let Some(by) = view.history.last().and_then(|event| event.message.as_ref())
+                {
+                    (by)
+                } }
         }
     }
 }

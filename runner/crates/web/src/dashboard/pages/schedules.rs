@@ -10,16 +10,16 @@ use hourhand_fleet::schedules::slot_jobs::refresh_next_times;
 use hourhand_handlers::schedule::{
     Schedule, ScheduleOrigin, ScheduleRecord, ScheduleTimes, slot_id,
 };
-use hourhand_store::JobRef;
 use maud::{Html, html};
 
 use crate::api::ApiError;
-use crate::api::call::BufferedHttpResponse;
+use crate::api::RouteResult;
 use crate::api::routes::schedules::{bounds_guard, visible_schedules};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::{filter_field, filter_form, hidden};
 use crate::dashboard::parts::text::{format_count, full_time, job_url, link};
 use crate::dashboard::request::DashboardRequest;
 
@@ -29,7 +29,7 @@ const SCHEDULES_SHOWN: usize = 500;
 /// Broken schedules on a page.
 const BROKEN_SHOWN: usize = 20;
 
-pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
     let search_text = request
         .query
         .text("name")
@@ -76,22 +76,18 @@ pub(crate) async fn show(request: DashboardRequest) -> Result<BufferedHttpRespon
                 code { "hourhand cron add nightly \"0 2 * * *\" KIND" } "."
             }
         } @else {
-            form.filter role="search" aria-label="Schedules" action=(link("/schedules", &[])) {
-                label for="name" { "Name or kind" } " "
-                input #name name="name" value=(search_text) maxlength="128" autocomplete="off"; " "
-                button { "Filter" }
-            }
+            (filter_form("/schedules", filter_field("name", "Name or kind", &request.query, "")))
             @if found.is_empty() { p.dim { "No schedule has this in its name or kind." } }
         }
         @if !found.is_empty() {
             table.cards {
                 thead {
                     tr {
-                        th scope="col" { "Schedule" }
-                        th scope="col" { "Fires" }
-                        th scope="col" { "Next" }
-                        th scope="col" { "Last" }
-                        th scope="col" { span.sr { "Actions" } }
+                        th { "Schedule" }
+                        th { "Fires" }
+                        th { "Next" }
+                        th { "Last" }
+                        th { span.sr { "Actions" } }
                     }
                 }
                 tbody { @for (name, record) in &shown { (schedule_row(&request, name, record, now_ms)) } }
@@ -209,12 +205,9 @@ pub(super) fn last_run_label(
     let left_out = times
         .and_then(|times| describe_skipped_slots(record.count_skipped_slots(name, times, now_ms)));
     let job = |slot_ms, word: &str| {
-        let job = slot_id(name, slot_ms).map(|id| JobRef {
-            queue: record.schedule.queue.clone(),
-            id,
-        });
+        let url = slot_id(name, slot_ms).map(|id| job_url(&record.schedule.queue, &id));
         html! {
-            a.whole-words.bad[word == "dead"] href=[job.map(|job| job_url("/job", &job))] {
+            a.whole-words.bad[word == "dead"] href=[url] {
                 (word)
             }
         }
@@ -253,7 +246,7 @@ pub(super) fn action_form(
         form method="post" action=(address) {
             (request.csrf_input())
             (schedule_fingerprint(name, &record.schedule).hidden_input())
-            input type="hidden" name="schedule" value=(name);
+            (hidden("schedule", name))
             // Without its times, a schedule can only be removed.
             @if record.schedule.times().is_ok() {
                 button.small name="action" value="trigger" { "Run now" } " "
@@ -281,7 +274,7 @@ pub(super) fn action_form(
 }
 
 /// Triggers, pauses, resumes or removes a schedule, unless it changed since the page was loaded.
-pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let store = &*backend.store;
     let name = request
@@ -308,11 +301,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
             let force = false;
             let enqueued =
                 schedules::trigger(store, &name, force, &request.caller().source(), &guard).await?;
-            let job = JobRef {
-                queue: record.schedule.queue,
-                id: enqueued.id,
-            };
-            return Ok(redirect_to(&job_url("/job", &job)));
+            return Ok(redirect_to(&job_url(&record.schedule.queue, &enqueued.id)));
         }
         "pause" | "resume" => {
             schedules::set_paused(store, &name, action == "pause", &guard).await?

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, SET_COOKIE};
+use axum::response::IntoResponse;
+use axum::response::Redirect;
+use http::header::{AUTHORIZATION, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use maud::{DOCTYPE, html};
@@ -15,14 +17,13 @@ use crate::api::access::origin::is_forwarded_https;
 use crate::api::access::sign_in::{SESSION_LIFETIME, cookie_name};
 use crate::api::access::tokens::parse_bearer_token;
 use crate::api::body::{collect_body, discard_body};
+use crate::api::header_text;
 use crate::api::{ApiError, ApiState};
 use crate::dashboard::DashboardState;
-use crate::dashboard::address::{
-    parameter, rebase_links, redirect_to_another_runner, relative_root,
-};
+use crate::dashboard::address::html_response;
+use crate::dashboard::address::{parameter, redirect_to_another_runner, relative_root};
 use crate::dashboard::assets::asset_url;
 use crate::dashboard::parts::layout;
-use crate::dashboard::security_headers::with_security_headers;
 use crate::dashboard::visit::is_page;
 
 const PATH: &str = "/sign-in";
@@ -41,15 +42,13 @@ pub(crate) async fn show(
 ) -> Response<Body> {
     let headers = &request.headers;
     if let Err(problem) = dashboard.api.origin.check_host(headers) {
-        return with_security_headers(layout::error_page(PATH, None, &problem));
+        return layout::error_page(PATH, None, &problem);
     }
 
     let api = &dashboard.api;
     let uri = &request.uri;
     let to = return_path(uri);
-    let form = |status, error| {
-        with_security_headers(layout::sign_in_page(headers, PATH, &to, status, error))
-    };
+    let form = |status, error| layout::sign_in_page(headers, PATH, &to, status, error);
 
     // Link previews send HEAD, which must not use up the link.
     let code = match parameter(uri, "code") {
@@ -58,7 +57,7 @@ pub(crate) async fn show(
     };
     match api.exchange_code(&code).await {
         Ok(Some(cookie)) => {
-            return with_security_headers(start_session(&dashboard, headers, &cookie, &to));
+            return start_session(&dashboard, headers, &cookie, &to);
         }
         Ok(None) => {}
         Err(problem) => return form(problem.status, Some(&problem.detail)),
@@ -67,7 +66,7 @@ pub(crate) async fn show(
     let reason = if api.is_foreign_link(&code) {
         if let Some(redirect) = redirect_to_another_runner(uri) {
             let response = redirect.into_response(api, None);
-            return with_security_headers(response.unwrap_or_else(|problem| problem.to_response()));
+            return response.unwrap_or_else(|problem| problem.to_response());
         }
         "The runner that made this link has restarted, or was not reached: open the link again, or make a new one."
     } else {
@@ -102,7 +101,7 @@ pub(crate) async fn submit_token(
     discard_body(body).await;
 
     let to = return_path(&parts.uri);
-    with_security_headers(match exchanged {
+    match exchanged {
         Ok(cookie) => start_session(&dashboard, &parts.headers, &cookie, &to),
         Err(problem) => layout::sign_in_page(
             &parts.headers,
@@ -111,7 +110,7 @@ pub(crate) async fn submit_token(
             problem.status,
             Some(&problem.detail),
         ),
-    })
+    }
 }
 
 async fn exchange_form_for_cookie(
@@ -145,24 +144,17 @@ pub(crate) async fn sign_out(
 ) -> Response<Body> {
     let (Parts { headers, .. }, _) = request.into_parts();
     if let Err(problem) = dashboard.api.origin.check_form(&headers) {
-        return with_security_headers(layout::error_page(PATH, None, &problem));
+        return layout::error_page(PATH, None, &problem);
     }
 
     let mut response = match end_session(&dashboard.api, &headers).await {
-        Ok(()) => {
-            let mut redirect = Response::new(Body::empty());
-            *redirect.status_mut() = StatusCode::SEE_OTHER;
-            redirect
-                .headers_mut()
-                .insert(LOCATION, HeaderValue::from_static("./sign-in"));
-            redirect
-        }
+        Ok(()) => Redirect::to("./sign-in").into_response(),
         Err(problem) => {
             layout::sign_in_page(&headers, PATH, "", problem.status, Some(NOT_RECORDED))
         }
     };
     set_cookie(&mut response, &dashboard, &headers, "", Duration::ZERO);
-    with_security_headers(response)
+    response
 }
 
 async fn end_session(api: &ApiState, headers: &HeaderMap) -> Result<(), ApiError> {
@@ -218,15 +210,13 @@ pub(crate) fn unauthenticated_response(
 ) -> Response<Body> {
     let path = uri.path();
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-
-    let is_cross_site_link = header("sec-fetch-site") == Some("cross-site")
-        && header("sec-fetch-mode") == Some("navigate");
+    let is_cross_site_link = header_text(headers, "sec-fetch-site") == "cross-site"
+        && header_text(headers, "sec-fetch-mode") == "navigate";
     if is_cross_site_link {
         return meta_refresh_page(path, target);
     }
 
-    let has_cookie = header("cookie").is_some_and(|all| all.contains(&cookie_name(headers)));
+    let has_cookie = header_text(headers, "cookie").contains(&cookie_name(headers));
     let reason = has_cookie.then_some(problem.detail.as_str());
     layout::sign_in_page(
         headers,
@@ -254,10 +244,5 @@ fn meta_refresh_page(from: &str, to: &str) -> Response<Body> {
         }
     };
 
-    let mut response = Response::new(Body::from(rebase_links(from, page)));
-    response.headers_mut().insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("text/html; charset=utf-8"),
-    );
-    response
+    html_response(from, StatusCode::OK, page)
 }

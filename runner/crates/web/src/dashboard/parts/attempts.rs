@@ -8,7 +8,8 @@ use hourhand_core::outcome::FailureReason;
 use hourhand_store::AttemptLog;
 use maud::{Html, html};
 
-use super::content::escape_keeping_cr;
+use super::markup::text_box;
+use super::text::format_count_with_noun;
 use super::text::{exact_time, format_failure, format_micros, runner_link};
 
 /// Bytes of an error that the page shows in full. A longer one scrolls.
@@ -158,9 +159,7 @@ pub(crate) fn render(view: &JobView, logs: Option<&[AttemptLog]>) -> Html {
                         "Log of attempt " (log.attempt)
                         @if log.life < current_life { ", before the job was retried by hand" }
                     }
-                    pre.box tabindex="0" role="region" aria-label="Another log" {
-                        (log_tail(&log.text))
-                    }
+                    (log_box("Another log", &log.text))
                 }
             }
         }
@@ -194,10 +193,7 @@ fn attempt_summary(attempt: &JobAttempt<'_>, start_delay_us: Option<u64>) -> Htm
             @match attempt.message {
                 Some(message) if message.len() > ERROR_MAX => {
                     p.bad { (reason) ":" }
-                    pre.box.bad tabindex="0" role="region"
-                        aria-label=(format!("Error of attempt {}", attempt.number)) {
-                        "\n" (escape_keeping_cr(message))
-                    }
+                    div.bad { (text_box(&format!("Error of attempt {}", attempt.number), message)) }
                 }
                 Some(message) => p.bad { (format_failure(reason, message)) },
                 None => p.bad { (reason) },
@@ -219,23 +215,19 @@ fn log_details(log: Option<&AttemptLog>, number: u32, open: bool, shows_logs: bo
     let lines = log.text.lines().count();
     html! {
         details open[open] {
-            summary { "Log " span.dim { (lines) @if lines == 1 { " line" } @else { " lines" } } }
-            pre.box tabindex="0" role="region" aria-label=(format!("Log of attempt {number}")) {
-                (log_tail(&log.text))
-            }
+            summary { "Log " span.dim { (format_count_with_noun(lines as u64, "line")) } }
+            (log_box(&format!("Log of attempt {number}"), &log.text))
         }
     }
 }
 
 /// The end of a log.
-pub(super) fn log_tail(text: &str) -> Html {
-    let mut from = text.len().saturating_sub(LOG_BYTES_SHOWN);
-    while !text.is_char_boundary(from) {
-        from += 1;
-    }
+pub(super) fn log_box(label: &str, text: &str) -> Html {
+    let from = text.ceil_char_boundary(text.len().saturating_sub(LOG_BYTES_SHOWN));
+
     html! {
-        @if from > 0 { "… the beginning is left out: hourhand job logs has all\n" }
-        (escape_keeping_cr(&text[from..]))
+        @if from > 0 { p.dim { "The beginning is left out: " code { "hourhand job logs" } " has all." } }
+        (text_box(label, &text[from..]))
     }
 }
 

@@ -83,7 +83,7 @@ const SNOOZED: StackedBarLayer = StackedBarLayer {
 const FAILED: StackedBarLayer = StackedBarLayer {
     class: "fail",
     label: "failed",
-    count: KindMinuteCounts::failed,
+    count: KindMinuteCounts::failed_or_lost,
 };
 
 const ALL_OUTCOMES: [StackedBarLayer; 5] = [COMPLETED, STEPS, EVENTS, SNOOZED, FAILED];
@@ -157,7 +157,7 @@ pub(crate) fn range_charts(
         no_runs_text: NO_RUNS,
     };
 
-    let failures = html! { (TOTAL_CAPTION) b { (format_count(sum.failed())) } };
+    let failures = html! { (TOTAL_CAPTION) b { (format_count(sum.failed_or_lost())) } };
     html! {
         (data.bar_chart(
             "chart-jobs",
@@ -176,7 +176,7 @@ fn outcomes_caption(when: &str, counts: &KindMinuteCounts) -> Html {
     html! {
         (when)
         @for (word, count) in layers { b { (format_count(count)) } " " (word) ", " }
-        b { (format_count(counts.failed())) }
+        b { (format_count(counts.failed_or_lost())) }
         " failed"
     }
 }
@@ -384,7 +384,7 @@ impl ChartData {
                         }
                         ": "
                         @match bar.gap {
-                            Some(gap) if bar.counts.runs() == 0 => (gap),
+                            Some(gap) if bar.counts.attempts() == 0 => (gap),
                             Some(gap) => { (tooltip(&bar.counts)) "; partly " (gap) }
                             None => (tooltip(&bar.counts)),
                         }

@@ -5,6 +5,8 @@ use hourhand_store::JobRef;
 use maud::{Html, html};
 
 use super::json_tree;
+use super::markup::{tab, text_box};
+use super::text::link;
 use super::text::{format_size, job_url};
 use crate::dashboard::request::DashboardRequest;
 
@@ -53,8 +55,11 @@ pub(crate) fn render(request: &DashboardRequest, job: &JobRef, part: &str, bytes
     } else {
         "Result"
     };
-    let download_url = job_url(&format!("/job/{part}"), job);
-    let page_url = job_url("/job", job);
+    let download_url = link(
+        &format!("/job/{part}"),
+        &[("queue", job.queue.as_str()), ("id", job.id.as_str())],
+    );
+    let page_url = job_url(&job.queue, &job.id);
     let copyable = plain_text(bytes).filter(|text| text.len() <= COPIED_MAX);
 
     html! {
@@ -93,7 +98,7 @@ fn format_tabs(
     chosen: Option<&str>,
 ) -> Html {
     let text = plain_text(bytes);
-    let shown = text.map(truncate_text);
+    let shown = text.map(|text| &text[..text.floor_char_boundary(TEXT_SHOWN)]);
     let tree = shown
         .filter(|shown| shown.len() == bytes.len())
         .and_then(json_tree::render);
@@ -122,10 +127,7 @@ fn format_tabs(
     html! {
         nav.tabs aria-label=(format!("Show the {part} as")) {
             @for other in &applicable {
-                a href=(format!("{page_url}&{part}={other}#{part}"))
-                    aria-current=[(*other == format).then_some("true")] {
-                    (other)
-                }
+                (tab(&format!("{page_url}&{part}={other}#{part}"), *other == format, html! { (other) }))
             }
         }
         @match format {
@@ -134,9 +136,7 @@ fn format_tabs(
                 (tree.unwrap_or_default())
             },
             PayloadDisplayFormat::Text => {
-                pre.box tabindex="0" role="region" aria-label=(label) {
-                    "\n" (escape_keeping_cr(shown.unwrap_or_default()))
-                }
+                (text_box(&label, shown.unwrap_or_default()))
                 (truncation_note(shown.unwrap_or_default().len(), bytes))
             }
             PayloadDisplayFormat::Hex => {
@@ -158,15 +158,6 @@ fn truncation_note(shown: usize, bytes: &[u8]) -> Html {
 /// Escapes a text for HTML, including CR, which a browser would turn into LF.
 pub(crate) fn escape_keeping_cr(text: &str) -> Html {
     Html::from_already_escaped(html! { (text) }.into_string().replace('\r', "&#13;"))
-}
-
-/// The beginning of a text that a page shows.
-fn truncate_text(text: &str) -> &str {
-    let mut end = text.len().min(TEXT_SHOWN);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
 }
 
 fn hex_dump(bytes: &[u8]) -> String {
@@ -234,14 +225,5 @@ mod tests {
                 "{page}"
             );
         }
-    }
-
-    #[test]
-    fn a_long_text_is_cut_between_characters() {
-        assert_eq!(truncate_text(&"é".repeat(TEXT_SHOWN)).len(), TEXT_SHOWN);
-        assert_eq!(
-            truncate_text(&format!("a{}", "é".repeat(TEXT_SHOWN))).len(),
-            TEXT_SHOWN - 1
-        );
     }
 }

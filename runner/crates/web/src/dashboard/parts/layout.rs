@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use axum::body::Body;
 use hourhand_core::names::Name;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use maud::{DOCTYPE, Html, html};
 
 use super::badges::NavigationBadges;
+use super::markup::{copyable_command, text_box};
 use super::text::link;
 use crate::api::ApiError;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::BufferedHttpResponse;
-use crate::dashboard::address::rebase_links;
+use crate::dashboard::address::html_response;
 use crate::dashboard::assets::asset_url;
 use crate::dashboard::request::DashboardRequest;
 
@@ -239,7 +239,7 @@ pub(crate) fn error_page_with_payload(
             h1 { (title) }
             p { (error.detail) }
             @if let Some(payload) = payload.filter(|payload| !payload.is_empty()) {
-                pre.box tabindex="0" role="region" aria-label="The payload in your form" { "\n" (payload) }
+                (text_box("The payload in your form", payload))
             }
             p.row {
                 a.button href=(link("/jobs", &[])) { "Go to the jobs" } " "
@@ -270,10 +270,7 @@ pub(crate) fn sign_in_page(
             @if let Some(error) = error { p.bad role="alert" { (error) } }
             @if !is_proxied {
                 p { "On the machine of the runner, this command prints a link that signs you in:" }
-                div.command {
-                    pre.box #command-1 { "hourhand dashboard" }
-                    button type="button" data-copy="#command-1" hidden { "Copy" }
-                }
+                (copyable_command(1, "hourhand dashboard"))
             }
             form method="post" action=(link("/sign-in", &[("to", to)])) {
                 label for="token" {
@@ -313,10 +310,5 @@ fn standalone_page(
     let layout = PageLayout::without_nav_entry(title);
     let page = html_document(&layout, &context, content);
 
-    let mut response = Response::new(Body::from(rebase_links(path, page)));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(HTML));
-    response
+    html_response(path, status, page)
 }

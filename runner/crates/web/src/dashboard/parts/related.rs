@@ -14,6 +14,7 @@ use hourhand_fleet::delay::ProblemCause;
 use hourhand_store::{ConcurrencyKeyRef, ConcurrencyKeyStatus, OperatorStore};
 use maud::{Html, html};
 
+use super::text::job_url;
 use super::text::{format_count_with_noun, format_jobs, link};
 
 /// The address of a key's page. Only a limit key has a kind.
@@ -74,7 +75,7 @@ pub(crate) fn describe_held_keys(keys: &[ConcurrencyKeyStatus]) -> Html {
 
 /// A job's id as a link to its page.
 pub(crate) fn linked_job(queue: &Name, id: &JobId) -> Html {
-    html! { a href=(link("/job", &[("queue", queue.as_str()), ("id", id.as_str())])) { (id) } }
+    html! { a href=(job_url(queue, id)) { (id) } }
 }
 
 /// Where a value of a job's metadata leads: to the page of the thing that it names, or else to the
@@ -117,10 +118,7 @@ pub(crate) fn linked_wait(view: &JobView, wait: &WaitReasonOut) -> Html {
         let (prefix, url) = match key {
             // The members of a batch can be in any queue.
             ConcurrencyKey::AfterBatch(_) => ("such as ", link("/jobs", &[("q", id)])),
-            _ => (
-                ": ",
-                link("/job", &[("queue", job.queue.as_str()), ("id", id)]),
-            ),
+            _ => (": ", job_url(&job.queue, blocker)),
         };
         links.push(InlineLink {
             prefix,

@@ -6,7 +6,8 @@ use hourhand_core::outcome::capped;
 use hourhand_store::AttemptLog;
 use maud::{Html, html};
 
-use super::attempts::log_tail;
+use super::attempts::log_box;
+use super::markup::table_head;
 use super::related::linked_job;
 use super::text::{format_count_with_noun, format_micros, time};
 
@@ -19,13 +20,7 @@ pub(crate) fn render(steps: &[WorkflowStepOut], logs: &[AttemptLog], now_ms: u64
             h2 { "Steps" }
             @if let Some(advice) = retry_or_reschedule_advice(steps) { p.dim { "Note: " (advice) "." } }
             table.cards {
-                thead {
-                    tr {
-                        @for head in ["Step", "State", "Started", "Duration", "Attempts", "Value and log"] {
-                            th scope="col" { (head) }
-                        }
-                    }
-                }
+                (table_head(&["Step", "State", "Started", "Duration", "Attempts", "Value and log"]))
                 tbody { @for step in steps { (step_row(step, steps, logs, now_ms)) } }
             }
             (step_logs(steps, logs, None))
@@ -82,7 +77,7 @@ fn step_logs(steps: &[WorkflowStepOut], logs: &[AttemptLog], number: Option<usiz
                 @let label = format!("Log of {title}, attempt {}", log.attempt);
                 details {
                     summary { (label) }
-                    pre.box tabindex="0" role="region" aria-label=(label) { (log_tail(text)) }
+                    (log_box(&label, text))
                 }
             }
         }

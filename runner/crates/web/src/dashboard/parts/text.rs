@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use hourhand_admin::operate::dead::headline;
 use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
 use hourhand_monitor::snapshot::retries::RetryingJobCount;
-use hourhand_store::JobRef;
 use hourhand_util::phrases::human_duration;
 use hourhand_util::units::rfc3339;
 use maud::{Html, html};
@@ -179,16 +179,6 @@ pub(crate) fn exact_time(at_us: u64) -> Html {
     html! { time datetime=(at) data-utc { (at.get(CLOCK_WITH_MS).unwrap_or(&at)) " UTC" } }
 }
 
-/// The time of a page that reloads itself, with the button that pauses the reloads.
-pub(crate) fn live_timestamp(now_ms: u64) -> Html {
-    html! {
-        p.as-of {
-            span { span #live-word { "As of" } " " span #as-of { (exact_time(now_ms * 1_000)) } }
-            button #live-pause type="button" hidden { "Pause updates" }
-        }
-    }
-}
-
 fn date_and_clock(at: &str) -> String {
     match (at.get(DATE), at.get(CLOCK)) {
         (Some(date), Some(clock)) => format!("{date} {clock} UTC"),
@@ -227,12 +217,9 @@ pub(crate) fn runner_link(name: &str) -> Html {
     }
 }
 
-/// The path of a page about a job.
-pub(crate) fn job_url(path: &str, job: &JobRef) -> String {
-    link(
-        path,
-        &[("queue", job.queue.as_str()), ("id", job.id.as_str())],
-    )
+/// The URL of a job's page.
+pub(crate) fn job_url(queue: &Name, id: &JobId) -> String {
+    link("/job", &[("queue", queue.as_str()), ("id", id.as_str())])
 }
 
 /// Shows the parts between backticks as code.
@@ -304,12 +291,10 @@ mod tests {
 
     #[test]
     fn any_id_fits_into_a_link() {
-        let job = JobRef {
-            queue: Name::new("q").expect("a name"),
-            id: JobId::new("../a b&c=ü").expect("an id"),
-        };
+        let queue = Name::new("q").expect("a name");
+        let id = JobId::new("../a b&c=ü").expect("an id");
         assert_eq!(
-            job_url("/job", &job),
+            job_url(&queue, &id),
             "./job?queue=q&id=..%2Fa+b%26c%3D%C3%BC"
         );
         assert_eq!(link("/jobs", &[("q", "")]), "./jobs");

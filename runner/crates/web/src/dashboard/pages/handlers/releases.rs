@@ -1,12 +1,11 @@
 //! The list of releases, and the names that they give to versions.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use hourhand_admin::operate::releases::list::ReleaseOut;
 use hourhand_core::names::Name;
 use hourhand_util::units::parse_timestamp_ms;
 use maud::{Html, html};
 
+use crate::dashboard::parts::markup::table_head;
 use crate::dashboard::parts::text::time;
 
 pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Html {
@@ -14,13 +13,7 @@ pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Html {
         section #releases {
             h2 { "Releases" }
             table.cards.history {
-                thead {
-                    tr {
-                        @for head in ["Release", "Time", "Change", "By"] {
-                            th scope="col" { (head) }
-                        }
-                    }
-                }
+                (table_head(&["Release", "Time", "Change", "By"]))
                 tbody {
                     @for (index, release) in releases.iter().enumerate() {
                         tr id={ "release-" (release.number) } {
@@ -50,34 +43,19 @@ pub(super) fn release_description(release: &ReleaseOut) -> Html {
     html! { (release.what) @if let Some(message) = &release.message { " “" (message) "”" } }
 }
 
-/// The oldest release of each version of a kind that begins with `hashes`. Attempts are counted by the module's hash
-/// alone, which several versions share if only their manifests differ.
-pub(super) fn first_releases(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> BTreeSet<u64> {
-    let mut by_version = BTreeMap::new();
-    for release in releases.iter().rev() {
-        for module in release
-            .modules
-            .iter()
-            .filter(|module| module.kinds.contains(kind))
-        {
-            let versions = module.candidate.iter().chain([&module.version]);
-            for version in versions.filter(|version| version.starts_with(hashes)) {
-                by_version.entry(version).or_insert(release.number);
-            }
-        }
-    }
-    by_version.into_values().collect()
-}
+/// A version of a kind by the oldest release that has it, or else by its name.
+pub(super) fn version_label(releases: &[ReleaseOut], kind: &Name, version: &str) -> Html {
+    let has_version = |release: &&ReleaseOut| {
+        release.modules.iter().any(|module| {
+            module.kinds.contains(kind)
+                && (module.version == version || module.candidate.as_deref() == Some(version))
+        })
+    };
 
-/// A version of a kind by its [first releases](first_releases), or else by its hashes.
-pub(super) fn version_label(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Html {
-    let numbers = first_releases(releases, kind, hashes);
-
-    html! {
-        @if numbers.is_empty() { code { (hashes) } }
-        @for (index, number) in numbers.iter().enumerate() {
-            @if index > 0 { " or " }
-            a href={ "#release-" (number) } title=(hashes) { "release " (number) }
+    match releases.iter().rfind(has_version) {
+        Some(release) => {
+            html! { a href={ "#release-" (release.number) } title=(version) { "release " (release.number) } }
         }
+        None => html! { code { (version) } },
     }
 }

@@ -9,11 +9,11 @@ use maud::{Html, html};
 
 use super::releases::{release_description, switch_time, version_label};
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
-use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::canaries::{decide_canary, may_decide};
-use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
+use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::text::{format_count, format_count_with_noun, link, time};
 use crate::dashboard::request::DashboardRequest;
 
@@ -22,7 +22,7 @@ const EVENTS_SHOWN: usize = 5;
 
 /// Decides about a canary, or rolls a release back. An administrator may roll back too, as that
 /// brings no new code.
-pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResponse, ApiError> {
+pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     let backend = request.store()?;
     let store = &*backend.store;
     let caller = request.caller();
@@ -54,32 +54,12 @@ pub(crate) async fn submit(request: DashboardRequest) -> Result<BufferedHttpResp
     };
     backend.stats_cache.forget().await;
 
-    if notes.is_empty() {
-        return Ok(redirect_to(&link(
-            "/handlers",
-            &[("decided", field("kind"))],
-        )));
-    }
-    let notice = format!("Done, with notes about some runners: {}", notes.join("; "));
+    let notice = if notes.is_empty() {
+        "Done.".to_owned()
+    } else {
+        format!("Done, with notes about some runners: {}", notes.join("; "))
+    };
     Ok(request.redirect_with_notice("/handlers", &[], &notice))
-}
-
-/// The confirmation of a decision.
-pub(super) fn decision_notice(canary: &CanaryOut) -> String {
-    let name = canary.name();
-    let versions = &canary.versions;
-
-    match canary.state {
-        CanaryState::Promoted => format!(
-            "{name} is promoted: {} runs all jobs.",
-            versions.candidate_name()
-        ),
-        CanaryState::Aborted => format!(
-            "{name} is aborted: {} runs all jobs.",
-            versions.stable_name()
-        ),
-        CanaryState::Running | CanaryState::Shadow => format!("The canary of {name} is under way."),
-    }
 }
 
 /// The current release, with a button or a command to roll it back.
@@ -112,7 +92,7 @@ pub(super) fn current_release_summary(
             @if request.may_change() || request.caller().has_role(TokenRole::Deploy) {
                 form.more method="post" action=(link("/handlers", &[])) {
                     (request.csrf_input())
-                    input type="hidden" name="release" value=(current.number);
+                    (hidden("release", current.number))
                     (button_with_confirmation(
                         "rollback",
                         "rollback",
@@ -197,9 +177,9 @@ fn comparison_table(canary: &CanaryOut) -> Html {
         table.cards {
             thead {
                 tr {
-                    th scope="col" { "Version" }
-                    th.n scope="col" { "Runs" }
-                    @for name in columns { th.n scope="col" { (name) } }
+                    th { "Version" }
+                    th.n { "Runs" }
+                    @for name in columns { th.n { (name) } }
                 }
             }
             tbody {
@@ -291,8 +271,8 @@ fn decision_buttons(request: &DashboardRequest, canary: &CanaryOut) -> Html {
         @if !permitted.is_empty() {
             form.row method="post" action=(link("/handlers", &[])) {
                 (request.csrf_input())
-                input type="hidden" name="kind" value=(kind);
-                input type="hidden" name="mark" value=(mark);
+                (hidden("kind", kind))
+                (hidden("mark", mark))
                 @for CanaryDecisionButton { action, label, consequence, .. } in &permitted {
                     (button_with_confirmation(&format!("{action}-{kind}"), action, label, kind.as_str(), consequence))
                 }

@@ -13,11 +13,12 @@ use maud::{Html, html};
 
 use super::{JobListPageRequest, bulk, filters};
 use crate::api::ApiError;
+use crate::api::RouteResult;
 use crate::api::bulks::{BulkRequest, required_role};
-use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
 use crate::dashboard::parts::layout::PageLayout;
+use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::text::format_jobs;
 
 /// How long the jobs are counted one by one.
@@ -64,7 +65,7 @@ async fn bulk_request(
 pub(super) async fn show_confirmation(
     list: &JobListPageRequest,
     action: BulkAction,
-) -> Result<BufferedHttpResponse, ApiError> {
+) -> RouteResult {
     let request = &list.request;
     let until_ms = cutoff_ms(&*request.store()?.store).await?;
     let planned = bulk_request(list, action, until_ms).await?;
@@ -111,8 +112,8 @@ pub(super) async fn show_confirmation(
             }
             form.row method="post" action=(list.url_with(&[("all", action.as_str())])) {
                 (request.csrf_input())
-                input type="hidden" name="until" value=(planned.until_ms);
-                @if is_exact { input type="hidden" name="count" value=(count); }
+                (hidden("until", planned.until_ms))
+                @if is_exact { (hidden("count", count)) }
                 @if !is_empty {
                     button class=(if action == BulkAction::Delete { "bad" } else { "main" }) {
                         (action.imperative_text(&how_many))
@@ -168,10 +169,7 @@ async fn count_jobs(
     })
 }
 
-pub(super) async fn start(
-    list: &JobListPageRequest,
-    action: BulkAction,
-) -> Result<BufferedHttpResponse, ApiError> {
+pub(super) async fn start(list: &JobListPageRequest, action: BulkAction) -> RouteResult {
     let until_ms = list
         .request
         .field("until")

@@ -9,7 +9,8 @@ use maud::{Html, html};
 use super::JobListPageRequest;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::routes::filter::JobFilter;
-use crate::dashboard::parts::text::{format_count, link};
+use crate::dashboard::parts::markup::{filter_field, filter_form, hidden, tab};
+use crate::dashboard::parts::text::format_count;
 
 /// Times to choose from.
 const SINCE_OPTIONS: [(&str, &str); 5] = [
@@ -32,53 +33,36 @@ const STATE_TABS: [&str; 7] = [
 
 pub(super) fn form(list: &JobListPageRequest) -> Html {
     let since = list.param("since");
-    html! {
-        form.filters action=(link(list.path, &[])) aria-label="Filter" {
-            @for name in ["state", "group", "failed_on"] {
-                @if !list.param(name).is_empty() {
-                    input type="hidden" name=(name) value=(list.param(name));
-                }
-            }
-            @for (name, label) in [("kind", "Kind"), ("queue", "Queue")] {
-                div {
-                    label for={ "f-" (name) } { (label) }
-                    input id={ "f-" (name) } name=(name) value=(list.param(name))
-                        list={ (name) "-names" } autocomplete="off";
-                }
-            }
-            div {
-                label for="f-since" { "Since" }
-                select #f-since name="since" {
-                    @for (value, word) in SINCE_OPTIONS {
-                        option value=(value) selected[value == since] { (word) }
-                    }
-                    @if !SINCE_OPTIONS.iter().any(|(value, _)| *value == since) {
-                        option value=(since) selected { (since) }
-                    }
-                }
-            }
-            @if list.request.caller().may_read_payloads {
-                div {
-                    label for="f-error" { "Error contains" }
-                    input #f-error name="error" value=(list.param("error"));
-                }
-            }
-            @if !list.request.caller().is_bound() {
-                div {
-                    label for="f-runner" { "Runner" }
-                    input #f-runner name="runner" value=(list.param("runner"));
-                }
-            }
-            div {
-                label for="f-meta" { "Metadata" }
-                input #f-meta name="meta" value=(list.param("meta")) placeholder="key=value";
-            }
-            div {
-                label for="f-q" { "Text" }
-                input #f-q name="q" value=(list.param("q")) placeholder="id, metadata, payload";
-            }
-            button.main { "Filter" } " " a.button href=(link(list.path, &[])) { "Reset" }
+    let field = |name, label, placeholder| filter_field(name, label, &list.params, placeholder);
+
+    let fields = html! {
+        @for name in ["state", "group", "failed_on"] {
+            @if let Some(value) = list.params.text(name) { (hidden(name, value)) }
         }
+        (field("kind", "Kind", ""))
+        (field("queue", "Queue", ""))
+        div {
+            label for="f-since" { "Since" }
+            select #f-since name="since" {
+                @for (value, word) in SINCE_OPTIONS {
+                    option value=(value) selected[value == since] { (word) }
+                }
+                @if !SINCE_OPTIONS.iter().any(|(value, _)| *value == since) {
+                    option value=(since) selected { (since) }
+                }
+            }
+        }
+        @if list.request.caller().may_read_payloads { (field("error", "Error contains", "")) }
+        @if !list.request.caller().is_bound() { (field("runner", "Runner", "")) }
+        // One field for each pair, and an empty one for a further pair.
+        @for pair in list.params.all("meta").chain([""]) {
+            div { label { "Metadata" input name="meta" value=(pair) placeholder="key=value"; } }
+        }
+        (field("q", "Text", "id, metadata, payload"))
+    };
+
+    html! {
+        (filter_form(list.path, fields))
         @for (name, words) in [("group", "with this error: "), ("failed_on", "with a failed attempt on ")] {
             @if let Some(value) = list.params.text(name) {
                 p {
@@ -103,16 +87,19 @@ pub(super) fn state_tabs(
         let query = query.in_states([state]).ok()?;
         count_from_counters(list.request.caller(), &query, &filter.search, counts)
     };
-    let tab = |state: &str, content: Html| {
-        let is_current = (list.param("state") == state).then_some("true");
-        html! { a href=(list.url_with(&[("state", state)])) aria-current=[is_current] { (content) } }
+    let state_tab = |state: &str, label| {
+        tab(
+            &list.url_with(&[("state", state)]),
+            list.param("state") == state,
+            label,
+        )
     };
 
     html! {
         nav.tabs aria-label="State" {
-            (tab("", html! { "all" }))
+            (state_tab("", html! { "all" }))
             @for state in STATE_TABS {
-                (tab(state, html! {
+                (state_tab(state, html! {
                     (if state == "dead" { "dead letters" } else { state })
                     small { @if let Some(count) = count(state) { " " (format_count(count)) } }
                 }))

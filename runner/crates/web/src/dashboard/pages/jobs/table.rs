@@ -3,7 +3,6 @@
 use hourhand_admin::json::job_out::finished_us;
 use hourhand_admin::operate::search::PAYLOAD_PREVIEW_BYTES;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Priority};
-use hourhand_store::JobRef;
 use maud::{Html, html};
 
 use super::{JobListPageRequest, JobListSection, job_state_badge};
@@ -33,7 +32,7 @@ pub(super) fn sectioned_table(
 
     html! {
         table.cards.jobs {
-            (table_head(list.request.caller(), is_selectable, time_heading))
+            (job_table_head(list.request.caller(), is_selectable, time_heading))
             @for section in sections {
                 tbody {
                     @if !section.title.is_empty() { (across(html! { h2 { (section.title) } })) }
@@ -52,23 +51,23 @@ pub(crate) fn plain_job_table(caller: &ApiCaller, jobs: &[JobView], now_ms: u64)
     let is_selectable = false;
     html! {
         table.cards.jobs {
-            (table_head(caller, is_selectable, "Time"))
+            (job_table_head(caller, is_selectable, "Time"))
             tbody { @for view in jobs { (job_row(caller, view, is_selectable, now_ms)) } }
         }
     }
 }
 
-fn table_head(caller: &ApiCaller, is_selectable: bool, time_heading: &str) -> Html {
+fn job_table_head(caller: &ApiCaller, is_selectable: bool, time_heading: &str) -> Html {
     html! {
         thead {
             tr {
-                @if is_selectable { th scope="col" { span.sr { "Selected" } } }
-                th scope="col" { "State" } th scope="col" { "Kind" } th scope="col" { "Id" }
-                th scope="col" {
+                @if is_selectable { th { span.sr { "Selected" } } }
+                th { "State" } th { "Kind" } th { "Id" }
+                th {
                     @if caller.may_read_payloads { "Payload and last error" } @else { "Last error" }
                 }
-                th scope="col" { (time_heading) }
-                th.n scope="col" { "Duration" } th.n scope="col" { "Attempts" }
+                th { (time_heading) }
+                th.n { "Duration" } th.n { "Attempts" }
             }
         }
     }
@@ -77,11 +76,6 @@ fn table_head(caller: &ApiCaller, is_selectable: bool, time_heading: &str) -> Ht
 fn job_row(caller: &ApiCaller, view: &JobView, is_selectable: bool, now_ms: u64) -> Html {
     let job = &view.job;
     let id = job.id.as_str();
-    let job_ref = JobRef {
-        queue: job.queue.clone(),
-        id: job.id.clone(),
-    };
-
     html! {
         tr id=(format!("job-{}/{id}", job.queue)) {
             @if is_selectable {
@@ -98,7 +92,7 @@ fn job_row(caller: &ApiCaller, view: &JobView, is_selectable: bool, now_ms: u64)
                     small.name.dim title=(job.queue) { "queue " (job.queue) }
                 }
             }
-            th scope="row" { (truncated_link(&job_url("/job", &job_ref), id)) }
+            th scope="row" { (truncated_link(&job_url(&job.queue, &job.id), id)) }
             td.rest {
                 @if caller.may_read_payloads && !job.payload.is_empty() {
                     code.cut { (payload_preview(&job.payload)) }
