@@ -15,6 +15,7 @@ use hourhand_store::store_view::StoreStatsCache;
 use hourhand_store::{KindMinuteCounts, StoreError};
 
 use crate::context::CommandContext;
+use crate::local::load::single_job_config;
 use crate::local::load::{single_job_sandbox, start_registry};
 use crate::local::released;
 use crate::stop::ShutdownSignals;
@@ -49,12 +50,11 @@ pub async fn run(context: &mut CommandContext) -> Result<ExitCode, ActionError> 
     let operator = &settings.operator;
     let registry = match settings.handlers_dir() {
         Some(_) => {
-            let (registry, _) = start_registry(config, cache_dir, operator, None).await?;
+            let (registry, _) =
+                start_registry(config, single_job_config(cache_dir, operator)).await?;
             registry
         }
-        None => {
-            HandlerRegistry::for_releases(config, single_job_sandbox(cache_dir, operator, None)?)
-        }
+        None => HandlerRegistry::for_releases(config, single_job_sandbox(cache_dir, operator)?),
     };
 
     let mut observer = ObserveOnlyRunner {
@@ -207,7 +207,7 @@ impl ObserveOnlyRunner {
             };
 
             let fleet: Vec<&str> = versions.iter().map(String::as_str).collect();
-            let here = handler.map_or("none", |handler| &handler.hash);
+            let here = handler.map_or("none", |handler| &handler.version_name);
             tracing::info!(
                 kind,
                 claimed = jobs,

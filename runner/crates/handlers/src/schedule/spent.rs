@@ -31,12 +31,14 @@ impl SpentSchedulePeriods {
         Some(slot)
     }
 
-    /// Whether this slot fell due without a runner, and was not caught up on. False for a slot that is too old to tell.
+    /// Whether this slot fell due without a runner, and was not caught up on: it lies between two periods.
+    /// False before the first period, when the schedule may not have existed.
     pub fn was_missed(&self, slot: u64) -> bool {
-        let latest_ms = self.latest_ms();
-        let remembered = latest_ms.saturating_sub(REMEMBERED_MS) + 1..latest_ms;
-
-        remembered.contains(&slot) && !self.contains(slot)
+        let mut gaps = self
+            .0
+            .array_windows()
+            .map(|[(_, to), (from, _)]| to + 1..*from);
+        gaps.any(|gap| gap.contains(&slot))
     }
 
     pub(super) fn contains(&self, slot: u64) -> bool {
@@ -80,5 +82,20 @@ impl SpentSchedulePeriods {
             .iter()
             .find(|(from, to)| (*from..=*to).contains(&slot))
             .map(|(_, to)| *to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_slots_between_two_periods_were_missed() {
+        let periods = SpentSchedulePeriods(vec![(100, 200), (400, 500)]);
+
+        let slots = [99, 100, 200, 201, 399, 400, 500, 501];
+        let missed = slots.into_iter().filter(|slot| periods.was_missed(*slot));
+
+        assert_eq!(Vec::from_iter(missed), [201, 399]);
     }
 }
