@@ -259,19 +259,19 @@ impl MetricsSnapshot {
             "Duration of an attempt",
             kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.run_duration)),
         )?;
-        metrics.time_counters(
+        metrics.counters(
             "hourhand_run_cpu_seconds",
             "CPU time of handlers, counted when the attempt ends",
             kinds
                 .iter()
-                .map(|(kind, counts)| ([("kind", kind)], counts.cpu.cpu_us)),
+                .map(|(kind, counts)| ([("kind", kind)], counts.cpu.cpu_us as f64 / 1e6)),
         )?;
-        metrics.time_counters(
+        metrics.counters(
             "hourhand_run_core_wait_seconds",
             "Time that running handlers have waited for a core, counted when the attempt ends",
             kinds
                 .iter()
-                .map(|(kind, counts)| ([("kind", kind)], counts.cpu.core_wait_us)),
+                .map(|(kind, counts)| ([("kind", kind)], counts.cpu.core_wait_us as f64 / 1e6)),
         )?;
 
         let outcomes = kinds.iter().flat_map(|(kind, counts)| {

@@ -73,30 +73,17 @@ impl CanaryEventPoller {
 pub(super) fn describe_event(kind: &Name, event: &CanaryEvent) -> String {
     let candidate = event.candidate_name();
     let percent = event.percent;
-    let reason = &event.why;
-
-    match event.what {
+    let decision = match event.what {
         CanaryEventType::Started | CanaryEventType::Raised => {
-            format!("canary of {kind}: {candidate} runs {percent} % of the jobs ({reason})")
+            format!("{candidate} runs {percent} % of the jobs")
         }
-        CanaryEventType::Waiting => {
-            format!("canary of {kind}: {candidate} stays at {percent} % ({reason})")
-        }
-        CanaryEventType::Shadowed => {
-            format!("canary of {kind}: {candidate} runs finished jobs again as a shadow ({reason})")
-        }
+        CanaryEventType::Waiting => format!("{candidate} stays at {percent} %"),
+        CanaryEventType::Shadowed => format!("{candidate} runs finished jobs again as a shadow"),
         CanaryEventType::Aborted => {
-            format!(
-                "canary of {kind}: {candidate} was aborted, the stable version runs all jobs ({reason})"
-            )
+            format!("{candidate} was aborted, the stable version runs all jobs")
         }
-        CanaryEventType::Ended => {
-            format!(
-                "canary of {kind}: the trial of {candidate} has ended without a verdict ({reason})"
-            )
-        }
-        CanaryEventType::Promoted => {
-            format!("canary of {kind}: {candidate} runs all jobs ({reason})")
-        }
-    }
+        CanaryEventType::Ended => format!("the trial of {candidate} has ended without a verdict"),
+        CanaryEventType::Promoted => format!("{candidate} runs all jobs"),
+    };
+    format!("canary of {kind}: {decision} ({})", event.why)
 }

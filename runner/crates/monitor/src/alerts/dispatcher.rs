@@ -106,14 +106,6 @@ impl AlertDispatcher {
         (message.status == AlertStatus::Firing).then(|| Arc::clone(message))
     }
 
-    /// Publishes a message that needs no action, and opens no alert.
-    pub(super) fn publish_info(&self, message: AlertMessage) {
-        self.publish(AlertMessage {
-            status: AlertStatus::Info,
-            ..message
-        });
-    }
-
     /// Drops the alerts about the store without resolving them. Another runner reports on the store
     /// from now on, and finds the open alerts there.
     pub(super) fn hand_over(&self) {

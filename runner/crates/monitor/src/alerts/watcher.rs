@@ -17,7 +17,7 @@ use hourhand_telemetry::status::RunnerStatus;
 use super::canaries::{self, CanaryEventPoller};
 use super::dead_letters::DeadLetterCounter;
 use super::dispatcher::AlertDispatcher;
-use super::message::{AlertMessage, CommonAlertFields};
+use super::message::{AlertMessage, AlertStatus, CommonAlertFields};
 use super::open_alert_store::OpenAlertStore;
 use super::outboxes::OutboxTableCheck;
 use super::overdue::waits_for_fleet_limit;
@@ -292,7 +292,8 @@ fn report_canary(kind: &Name, event: &CanaryEvent, publisher: &AlertPublisher<'_
     // Each decision has its own key, so the next one doesn't replace it before it is sent.
     let name = format!("canary/{kind}/{}", event.at_ms);
     let text = canaries::describe_event(kind, event);
-    publisher.dispatcher.publish_info(AlertMessage {
+    publisher.dispatcher.publish(AlertMessage {
+        status: AlertStatus::Info,
         kind: Some(kind.clone()),
         ..publisher.message(AlertCategory::Canary, &name, text)
     });

@@ -40,34 +40,18 @@ impl PrometheusWriter<'_> {
     }
 
     /// `_total` is added to the name.
-    pub(super) fn counters<'l, const N: usize>(
+    pub(super) fn counters<'l, const N: usize, V: EncodeCounterValue>(
         &mut self,
         name: &str,
         help: &str,
-        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, u64)>,
+        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, V)>,
     ) -> fmt::Result {
         self.write_family(
             name,
             help,
             MetricType::Counter,
             samples,
-            |mut sample, value| write_counter(&mut sample, &value),
-        )
-    }
-
-    /// Writes microseconds as counters of seconds.
-    pub(super) fn time_counters<'l, const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        samples: impl IntoIterator<Item = (MetricLabels<'l, N>, u64)>,
-    ) -> fmt::Result {
-        self.write_family(
-            name,
-            help,
-            MetricType::Counter,
-            samples,
-            |mut sample, us: u64| write_counter(&mut sample, &(us as f64 / 1e6)),
+            |mut sample, value| sample.encode_counter(&value, None::<&Exemplar<NoLabelSet, f64>>),
         )
     }
 
@@ -104,8 +88,4 @@ impl PrometheusWriter<'_> {
         }
         Ok(())
     }
-}
-
-fn write_counter(sample: &mut MetricEncoder<'_>, value: &impl EncodeCounterValue) -> fmt::Result {
-    sample.encode_counter(value, None::<&Exemplar<NoLabelSet, f64>>)
 }

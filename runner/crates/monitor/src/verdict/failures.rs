@@ -1,7 +1,6 @@
 //! The problems of kinds: attempts fail, retries delay jobs, or jobs keep snoozing, have died or have expired.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
@@ -10,7 +9,7 @@ use hourhand_fleet::delay::ProblemCause;
 use hourhand_fleet::work::{AttemptCounts, RECENT_EXPIRY_MINUTES, RECENT_MINUTES};
 use hourhand_store::KindMinuteCounts;
 use hourhand_util::phrases::{abbreviated_list, human_duration, job_count};
-use hourhand_util::units::{count_with_noun, rfc3339};
+use hourhand_util::units::count_with_noun;
 
 use super::kind_history::{AttemptHistoriesByKind, KindAttemptHistory};
 use super::{FleetProblem, FleetProblemCategory};
@@ -30,9 +29,6 @@ const RECOVERY_MINUTES: usize = 3;
 const REPEATED_ATTEMPTS_MIN: u32 = 3;
 /// After this many milliseconds, the counts of runs include the jobs that ran beside a failed one.
 const COUNTS_LAG_MS: u64 = 15_000;
-
-/// That part of an RFC 3339 timestamp.
-const HOURS_AND_MINUTES: Range<usize> = 11..16;
 
 /// The attempts of a kind, by minute since 1970.
 type AttemptCountsByMinute = BTreeMap<u64, AttemptCounts>;
@@ -158,14 +154,15 @@ fn failing_problem(
         "--retrying"
     };
 
-    // Counts are by the clock's minutes, so the window's length varies. Its start shows why a number has fallen.
-    let start = rfc3339((history.current_minute + 1 - window) * 60_000);
+    // Counts are by the clock's minutes, so the window's length varies. That shows why a number has fallen.
+    let start_ms = (history.current_minute + 1 - window) * 60_000;
+    let length = Duration::from_millis(snapshot.now_ms().saturating_sub(start_ms));
     // "At least", because runners report their counts a few seconds late.
     let summary = format!(
-        "at least {} ({} %) failed since {} UTC",
+        "at least {} ({} %) failed in the last {}",
         count_with_noun(attempts.failed, "attempt"),
         attempts.failure_percent(),
-        &start[HOURS_AND_MINUTES]
+        human_duration(length)
     );
     let problem = kind_problem(kind, ProblemCause::Failing, attempts.failed, &summary)
         .with_age(failure_streak_age(&minutes, snapshot.now_ms()))

@@ -62,7 +62,7 @@ impl BulkRequest {
 
         let retention = api.retention.for_cancels();
         let selection = BulkSelection::new(action, filter.query, &filter.search, cutoff, retention)
-            .map_err(|error| ApiError::bad_request(error.to_string()))?;
+            .map_err(ApiError::bad_request)?;
 
         filter.query = selection.query.clone();
         let description = format!(

@@ -202,8 +202,7 @@ impl AuthorizedApiRequest {
         &self,
     ) -> Result<T, ApiError> {
         let name = self.path_param.as_deref().unwrap_or_default();
-        name.parse()
-            .map_err(|error: T::Err| ApiError::bad_request(error.to_string()))
+        name.parse::<T>().map_err(ApiError::bad_request)
     }
 }
 

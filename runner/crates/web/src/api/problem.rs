@@ -1,5 +1,7 @@
 //! Errors of the API: `application/problem+json` (RFC 9457).
 
+use std::fmt::Display;
+
 use axum::body::Body;
 use hourhand_admin::operate::exit::{ActionError, ExitCode, JobChangeError};
 use hourhand_client::EnqueueError;
@@ -73,8 +75,13 @@ impl ApiError {
         }
     }
 
-    pub(crate) fn bad_request(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, detail)
+    pub(crate) fn bad_request(detail: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, detail.to_string())
+    }
+
+    /// A bad request that names its wrong parameter.
+    pub(crate) fn in_param(name: &str, error: impl Display) -> Self {
+        Self::bad_request(format!("{name}: {error}"))
     }
 
     /// The caller may not do this.
@@ -139,15 +146,9 @@ impl ApiError {
 
 /// Keeps only the start and the end of a long detail, cut between characters.
 fn elide_middle(detail: &str) -> String {
-    let start = (0..=DETAIL_BYTES_PER_END)
-        .rev()
-        .find_map(|end| detail.get(..end));
-    let end = (detail.len() - DETAIL_BYTES_PER_END..).find_map(|start| detail.get(start..));
-    format!(
-        "{} … {}",
-        start.unwrap_or_default(),
-        end.unwrap_or_default()
-    )
+    let start = &detail[..detail.floor_char_boundary(DETAIL_BYTES_PER_END)];
+    let end = &detail[detail.ceil_char_boundary(detail.len() - DETAIL_BYTES_PER_END)..];
+    format!("{start} … {end}")
 }
 
 impl From<ActionError> for ApiError {

@@ -87,6 +87,6 @@ impl QueryParams {
 
         text.parse()
             .map(Some)
-            .map_err(|error| ApiError::bad_request(format!("{name}: {error}")))
+            .map_err(|error| ApiError::in_param(name, error))
     }
 }

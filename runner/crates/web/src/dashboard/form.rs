@@ -62,16 +62,11 @@ impl SubmittedForm {
             ))),
         }
     }
-
-    /// Whether this form's page showed the job or schedule as it is now.
-    pub(super) fn has_fingerprint(&self, fingerprint: &ShownItemFingerprint) -> bool {
-        self.values("seen").any(|seen| seen == fingerprint.0)
-    }
 }
 
 /// A hash of a job or schedule. A button acts only if its form has the current one. Unlike a time,
 /// it also tells apart two changes in one millisecond, and two jobs that had the same id.
-pub(super) struct ShownItemFingerprint(String);
+pub(super) struct ShownItemFingerprint(pub(super) String);
 
 impl ShownItemFingerprint {
     /// Another build may hash differently: a page from before an upgrade must then be loaded again.

@@ -20,8 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::address::redirect_to;
 use super::request::DashboardRequest;
 use super::visit::PageFuture;
-use crate::api::RouteResult;
-use crate::api::{ApiError, REQUEST_TIMEOUT};
+use crate::api::{ApiError, REQUEST_TIMEOUT, RouteResult};
 
 /// How long a repeat is recognized at least.
 const RECORD_LIFETIME_MS: u64 = 10 * 60_000;

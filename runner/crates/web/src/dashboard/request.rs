@@ -9,7 +9,7 @@ use http::Uri;
 use maud::Html;
 
 use super::DashboardState;
-use super::address::{parameter, redirect_to, redirect_to_another_runner};
+use super::address::{parameter, redirect_to};
 use super::form::{ShownItemFingerprint, SubmittedForm};
 use super::parts::badges::NavigationBadges;
 use super::parts::text::link;
@@ -29,6 +29,7 @@ const NOTICE_BYTES_MAX: usize = 800;
 pub(super) struct DashboardRequest {
     pub(super) dashboard: Arc<DashboardState>,
     pub(super) session: BrowserSession,
+    pub(super) path: &'static str,
     pub(super) query: QueryParams,
     pub(super) uri: Uri,
     pub(super) form: SubmittedForm,
@@ -85,31 +86,19 @@ impl DashboardRequest {
         self.caller().has_role(TokenRole::Cancel)
     }
 
-    /// For a request about something that another runner has in its memory. `None` when the load
-    /// balancer, if there is one, has had enough tries to pick that runner.
-    pub(super) fn redirect_to_another_runner(&self) -> Option<BufferedHttpResponse> {
-        redirect_to_another_runner(&self.uri)
-    }
-
     pub(super) fn store(&self) -> Result<Arc<StoreWithCaches>, ApiError> {
         self.dashboard.api.store()
     }
 
     /// A field of the form; the first if there are several.
     pub(super) fn field(&self, name: &'static str) -> Option<&str> {
-        self.fields(name).next()
-    }
-
-    pub(super) fn fields(&self, name: &'static str) -> impl Iterator<Item = &str> {
-        self.form.values(name)
+        self.form.values(name).next()
     }
 
     /// # Errors
     /// When it is not valid, or the caller may not use it.
     pub(super) fn parse_allowed_queue(&self, text: &str) -> Result<Name, ApiError> {
-        let queue: Name = text
-            .parse()
-            .map_err(|error| ApiError::bad_request(format!("{error}")))?;
+        let queue: Name = text.parse().map_err(ApiError::bad_request)?;
         self.caller().check_queue(&queue)?;
         Ok(queue)
     }
@@ -125,13 +114,13 @@ impl DashboardRequest {
 
     /// Whether the page of the form showed this job or schedule as it is now.
     pub(super) fn has_fingerprint(&self, fingerprint: &ShownItemFingerprint) -> bool {
-        self.form.has_fingerprint(fingerprint)
+        self.form.values("seen").any(|seen| seen == fingerprint.0)
     }
 
     /// # Errors
     /// When it is not valid, or the caller may not use the queue.
     pub(super) fn parse_allowed_job(&self, queue: &str, id: &str) -> Result<JobRef, ApiError> {
-        let id = JobId::new(id).map_err(|error| ApiError::bad_request(error.to_string()))?;
+        let id = JobId::new(id).map_err(ApiError::bad_request)?;
         Ok(JobRef {
             queue: self.parse_allowed_queue(queue)?,
             id,

@@ -25,14 +25,12 @@ use super::parts::layout;
 use super::request::{DashboardRequest, NOTICE_PARAM};
 use super::security_headers::add_security_headers;
 use super::{DashboardState, assets, once};
-use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
 use crate::api::body::{discard_body, read_body};
 use crate::api::call::authorize;
-use crate::api::header_text;
 use crate::api::query::QueryParams;
 use crate::api::routes::AccessRequirement;
-use crate::api::{ApiError, REQUEST_TIMEOUT};
+use crate::api::{ApiError, REQUEST_TIMEOUT, RouteResult, header_text};
 
 pub(super) type PageFuture = Pin<Box<dyn Future<Output = RouteResult> + Send>>;
 
@@ -61,7 +59,7 @@ macro_rules! pages {
 pages! {
     "/" &[], overview::show, overview::pause_or_resume;
     "/jobs" jobs::PARAMS, jobs::show, jobs::submit;
-    "/retries" jobs::RETRIES_PARAMS, jobs::show_retries, jobs::submit_retries;
+    "/retries" jobs::RETRIES_PARAMS, jobs::show, jobs::submit;
     "/job" job::PARAMS, job::show, job::submit;
     "/job/payload" job::DOWNLOAD_PARAMS, job::download_payload;
     "/job/result" job::DOWNLOAD_PARAMS, job::download_result;
@@ -189,6 +187,7 @@ async fn check_and_run_page(
     let request = DashboardRequest {
         dashboard,
         session: viewer.clone(),
+        path: page.path,
         query,
         uri: parts.uri,
         form,

@@ -31,16 +31,10 @@ impl RequestRateLimiter {
 
     fn try_admit_at(&self, name: &str, now: Monotonic) -> bool {
         let mut buckets = self.buckets.lock();
-        if !buckets.contains_key(name) {
-            let full = RateLimitBucket {
-                available: self.rate,
-                refilled_at: now,
-            };
-            buckets.insert(name.to_owned(), full);
-        }
-        let Some(bucket) = buckets.get_mut(name) else {
-            return true;
-        };
+        let bucket = buckets.entry(name.to_owned()).or_insert(RateLimitBucket {
+            available: self.rate,
+            refilled_at: now,
+        });
 
         let elapsed = now.saturating_duration_since(bucket.refilled_at);
         let refill = elapsed.as_secs_f64() * self.rate;

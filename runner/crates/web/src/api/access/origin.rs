@@ -6,8 +6,7 @@ use std::net::IpAddr;
 use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, StatusCode};
 
-use crate::api::ApiError;
-use crate::api::header_text;
+use crate::api::{ApiError, header_text};
 
 /// Checks the headers `Host`, `Origin` and `Sec-Fetch-Site`.
 pub struct RequestOriginCheck {

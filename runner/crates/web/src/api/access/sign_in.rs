@@ -28,10 +28,8 @@ use super::tokens::{
     ApiCaller, LOCAL_TOKEN_NAME, TokenRole, constant_time_eq, key, parse_bearer_token,
     random_secret,
 };
-use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
-use crate::api::header_text;
-use crate::api::{ApiError, ApiState};
+use crate::api::{ApiError, ApiState, RouteResult, header_text};
 
 mod sign_out;
 mod stored;

@@ -170,34 +170,26 @@ impl TokenAuthenticator {
             .as_ref()
             .is_none_or(|(read_at, _)| now.saturating_duration_since(*read_at) >= CACHE_TTL);
         if is_stale {
-            *local = Some((now, self.read_file_or_empty()));
+            *local = Some((now, self.file.read().unwrap_or_default().token));
         }
 
         let (_, token) = local.as_ref()?;
         (!token.is_empty()).then(|| token.clone())
     }
 
-    fn read_file_or_empty(&self) -> String {
-        self.file.read().unwrap_or_default().token
-    }
-
     fn matches_local_token(&self, secret_hash: &str) -> bool {
-        let matches = |text: &str| {
+        let matches = |text: String| {
             let secret = text.rsplit_once('_').map_or("", |(_, secret)| secret);
             !secret.is_empty() && constant_time_eq(secret_hash, &hash_secret(secret))
         };
 
-        let mut local = self.file_cache.lock();
-        let now = monotonic();
-        let matches_cache = local.as_ref().is_some_and(|(read_at, text)| {
-            now.saturating_duration_since(*read_at) < CACHE_TTL && matches(text)
-        });
-        if !matches_cache {
-            // Another runner may have recreated the file.
-            *local = Some((now, self.read_file_or_empty()));
+        if self.local_token().is_some_and(matches) {
+            return true;
         }
 
-        local.as_ref().is_some_and(|(_, text)| matches(text))
+        // Another runner may have recreated the file.
+        *self.file_cache.lock() = None;
+        self.local_token().is_some_and(matches)
     }
 
     /// Looks up a token of the store. While the store is unavailable, the cache stays valid.

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use hourhand_admin::operate::bulk::BulkAction;
-use hourhand_admin::operate::bulk::cutoff_ms;
 use hourhand_admin::operate::bulk::selection::BulkCutoff;
+use hourhand_admin::operate::bulk::{BulkAction, cutoff_ms};
 use hourhand_core::job::JobState;
 use hourhand_store::Store;
 use hourhand_util::schema;
@@ -16,11 +15,10 @@ use tokio::time::sleep_until;
 
 use super::filter::JobFilter;
 use super::result;
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::bulks::{BulkOperation, BulkRequest};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
+use crate::api::{ApiError, RouteResult};
 
 /// How long a request waits for the end, unless it has `wait`.
 const DEFAULT_WAIT: Duration = Duration::from_secs(20);
@@ -53,7 +51,7 @@ pub(crate) async fn change_jobs(mut call: AuthorizedApiRequest) -> RouteResult {
     let params = &call.query;
 
     let action = params.text("action").unwrap_or_default().parse();
-    let action = action.map_err(|error| ApiError::bad_request(format!("action: {error}")))?;
+    let action = action.map_err(|error| ApiError::in_param("action", error))?;
     let filter = JobFilter::from_params(params, &*backend.store).await?;
     if filter.query.states.is_empty() {
         return Err(ApiError::bad_request(
@@ -92,7 +90,7 @@ pub(crate) async fn change_jobs(mut call: AuthorizedApiRequest) -> RouteResult {
 /// The parameter `until`, by the store's clock. It defaults to now, and may not be in the future.
 async fn parse_cutoff_ms(params: &QueryParams, store: &dyn Store) -> Result<u64, ApiError> {
     let until = params.text("until").map(parse_timestamp_ms).transpose();
-    let until = until.map_err(|error| ApiError::bad_request(format!("until: {error}")))?;
+    let until = until.map_err(|error| ApiError::in_param("until", error))?;
 
     let now_ms = cutoff_ms(store).await?;
     let until_ms = until.unwrap_or(now_ms);

@@ -11,10 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::releases::parse_json_body;
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::{ApiError, RouteResult};
 
 /// Identifies the canary that a decision is about.
 #[derive(Deserialize, JsonSchema)]

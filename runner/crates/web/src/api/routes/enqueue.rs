@@ -18,11 +18,10 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::result;
-use crate::api::RouteResult;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::idempotency::{self, IdempotentEnqueueHashes};
-use crate::api::{ApiError, ApiState};
+use crate::api::{ApiError, ApiState, RouteResult};
 
 /// The header with the milliseconds since the first try of a request. A request that began before a cancel doesn't undo it.
 pub(crate) const AGE_HEADER: &str = "Hourhand-Age";

@@ -5,9 +5,8 @@ use hourhand_admin::operate::actions;
 use hourhand_fleet::events;
 use http::StatusCode;
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::{ApiError, RouteResult};
 
 pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let events = events::list(&*call.store()?.store).await?;

@@ -26,14 +26,14 @@ impl JobFilter {
         let states = JobListQuery::default()
             .in_states(state_names.split(',').filter(|word| !word.is_empty()));
         let since = SinceFilter::parse(params.text("since"))
-            .map_err(|error| ApiError::bad_request(format!("since: {error}")))?;
+            .map_err(|error| ApiError::in_param("since", error))?;
         let mut query = JobListQuery {
             queue: params.parsed("queue")?,
             kind: params.parsed("kind")?,
             error: params.parsed("error")?,
             since_ms: since.resolve_ms(store).await?,
             cursor: params.parsed("cursor")?,
-            ..states.map_err(|error| ApiError::bad_request(format!("state: {error}")))?
+            ..states.map_err(|error| ApiError::in_param("state", error))?
         };
 
         let group = params.parsed("group")?;

@@ -17,10 +17,9 @@ use http::StatusCode;
 use super::page::{
     answer_with_job_page, check_job_visible, job_json, redact_job, redact_waits, redacted_steps,
 };
-use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
-use crate::api::{ApiError, idempotency};
+use crate::api::{ApiError, RouteResult, idempotency};
 
 pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     answer_with_job_page(&call, &call.query).await
@@ -143,15 +142,14 @@ pub(crate) async fn change_job_as<'a>(
 /// The due time in the parameter `delay` or `at`.
 fn parse_due(call: &AuthorizedApiRequest) -> Result<DueTime, ApiError> {
     let now_ms = clock::wall_ms();
-    let invalid = |name: &str, error: String| ApiError::bad_request(format!("{name}: {error}"));
 
     match (call.query.text("delay"), call.query.text("at")) {
         (Some(text), None) => units::parse_delay_ms(text, now_ms)
             .map(DueTime::In)
-            .map_err(|error| invalid("delay", error.to_string())),
+            .map_err(|error| ApiError::in_param("delay", error)),
         (None, Some(text)) => units::parse_due_time_ms(text, now_ms)
             .map(DueTime::At)
-            .map_err(|error| invalid("at", error.to_string())),
+            .map_err(|error| ApiError::in_param("at", error)),
         _ => Err(ApiError::bad_request(
             "expected either delay or at in the URL, as in ?delay=1h",
         )),

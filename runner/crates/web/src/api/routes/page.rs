@@ -16,11 +16,10 @@ use hourhand_store::{JobListQuery, Store};
 use http::StatusCode;
 
 use super::filter::JobFilter;
-use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
 use crate::api::query::QueryParams;
-use crate::api::{ApiError, ApiState};
+use crate::api::{ApiError, ApiState, RouteResult};
 
 /// What a bound caller sees in place of the name of a runner.
 pub(crate) const REDACTED_RUNNER: &str = "a runner";

@@ -8,9 +8,8 @@ use hourhand_core::names::Name;
 use hourhand_store::QueueSelection;
 use http::StatusCode;
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::{ApiError, RouteResult};
 
 /// Queues in order of name. They are read at most once a second for all callers.
 pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {

@@ -10,9 +10,8 @@ use hourhand_admin::operate::releases::{self, BeginDeployRequest, BeginDeployRes
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::{ApiError, RouteResult};
 
 pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
     let listing = releases::list::list_releases(&*call.store()?.store).await?;

@@ -17,10 +17,9 @@ use tokio::time::sleep_until;
 
 use super::jobs::{find_requested_job, job_id};
 use super::page::{check_job_visible, redact_job, redact_waits};
-use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
-use crate::api::{ApiError, LONG_POLLS_MAX};
+use crate::api::{ApiError, LONG_POLLS_MAX, RouteResult};
 
 /// The longest wait, from the start of the request. It leaves time for the answer within the
 /// request's timeout.
@@ -59,7 +58,7 @@ pub(super) fn wait_deadline(call: &AuthorizedApiRequest) -> Result<Option<Monoto
         .text("wait")
         .map(units::parse_duration_ms_rounded)
         .transpose();
-    let ms = ms.map_err(|error| ApiError::bad_request(format!("wait: {error}")))?;
+    let ms = ms.map_err(|error| ApiError::in_param("wait", error))?;
     Ok(ms.map(|ms| call.started_at + Duration::from_millis(ms).min(WAIT_MAX)))
 }
 

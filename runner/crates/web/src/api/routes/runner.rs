@@ -5,9 +5,8 @@ use hourhand_admin::json::stats_out;
 use hourhand_monitor::metrics_page::CONTENT_TYPE;
 use http::StatusCode;
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
+use crate::api::{ApiError, RouteResult};
 
 pub(crate) async fn list_handlers(call: AuthorizedApiRequest) -> RouteResult {
     if !call.api.status.runs_jobs {

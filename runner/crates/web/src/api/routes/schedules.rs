@@ -12,10 +12,9 @@ use hourhand_handlers::schedule::{Schedule, ScheduleOrigin, ScheduleRecord};
 use http::StatusCode;
 
 use super::page::REDACTED_RUNNER;
-use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::call::{AuthorizedApiRequest, BufferedHttpResponse};
-use crate::api::{ApiError, idempotency};
+use crate::api::{ApiError, RouteResult, idempotency};
 
 /// Schedules in order of name.
 pub(crate) async fn list(call: AuthorizedApiRequest) -> RouteResult {
@@ -77,9 +76,7 @@ pub(crate) async fn add(call: AuthorizedApiRequest) -> RouteResult {
         schedule_out::parse_schedule_request(&call.body).map_err(ApiError::bad_request)?;
     let payload = input.parts.entry("payload").or_default();
     let payload_warning = unquote_unchanged_payload(&call, &name, payload).await?;
-    let mut schedule = input
-        .parse(&name)
-        .map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let mut schedule = input.parse(&name).map_err(ApiError::bad_request)?;
 
     let caller = call.caller()?;
     let backend = call.store()?;
@@ -93,7 +90,7 @@ pub(crate) async fn add(call: AuthorizedApiRequest) -> RouteResult {
     let mut warnings = schedule.warnings(clock::wall_ms());
     warnings.extend(added.takeover_warning);
     warnings.extend(payload_warning.map(str::to_owned));
-    log_and_answer_with_warnings(&call, &name, added.result.as_str(), warnings)
+    log_and_answer(&call, &name, added.result.as_str(), warnings)
 }
 
 /// Gives a schedule the caller's batch scope.
@@ -151,21 +148,21 @@ pub(crate) async fn remove(call: AuthorizedApiRequest) -> RouteResult {
     let guard = bounds_guard(call.caller()?, &name);
 
     schedules::remove(&*call.store()?.store, &name, &source, retention, &guard).await?;
-    log_and_answer(&call, &name, "removed")
+    log_and_answer(&call, &name, "removed", Vec::new())
 }
 
 pub(crate) async fn pause(call: AuthorizedApiRequest) -> RouteResult {
     let name = requested_schedule(&call).await?;
     let guard = bounds_guard(call.caller()?, &name);
     schedules::set_paused(&*call.store()?.store, &name, true, &guard).await?;
-    log_and_answer(&call, &name, "paused")
+    log_and_answer(&call, &name, "paused", Vec::new())
 }
 
 pub(crate) async fn resume(call: AuthorizedApiRequest) -> RouteResult {
     let name = requested_schedule(&call).await?;
     let guard = bounds_guard(call.caller()?, &name);
     schedules::set_paused(&*call.store()?.store, &name, false, &guard).await?;
-    log_and_answer(&call, &name, "resumed")
+    log_and_answer(&call, &name, "resumed", Vec::new())
 }
 
 pub(crate) async fn trigger(call: AuthorizedApiRequest) -> RouteResult {
@@ -191,11 +188,7 @@ pub(crate) async fn trigger(call: AuthorizedApiRequest) -> RouteResult {
     ))
 }
 
-fn log_and_answer(call: &AuthorizedApiRequest, name: &Name, result: &'static str) -> RouteResult {
-    log_and_answer_with_warnings(call, name, result, Vec::new())
-}
-
-fn log_and_answer_with_warnings(
+fn log_and_answer(
     call: &AuthorizedApiRequest,
     name: &Name,
     result: &'static str,

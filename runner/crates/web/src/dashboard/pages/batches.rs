@@ -7,18 +7,17 @@ use hourhand_admin::operate::search::{JobSearchFilter, JobSearchPage, SEARCH_TIM
 use hourhand_store::{BatchSnapshot, BatchState, JobListQuery, LAST_JOBS_SHOWN, Page};
 use maud::{Html, html};
 
-use super::jobs::UNFINISHED_STATES;
-use super::jobs::search_progress_note;
 use super::jobs::table::plain_job_table;
-use crate::api::ApiError;
-use crate::api::RouteResult;
+use super::jobs::{UNFINISHED_STATES, search_progress_note};
 use crate::api::routes::batches::redact_batch;
 use crate::api::routes::page::search_visible_jobs;
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::markup::{filter_field, filter_form, live_timestamp};
 use crate::dashboard::parts::related::linked_job;
-use crate::dashboard::parts::text::exact_time;
-use crate::dashboard::parts::text::{RETENTION_NOTE, format_count, format_jobs, from_now, link};
+use crate::dashboard::parts::text::{
+    RETENTION_NOTE, exact_time, format_count, format_jobs, from_now, link,
+};
 use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const LIST_PARAMS: &[&str] = &["prefix", "cursor"];

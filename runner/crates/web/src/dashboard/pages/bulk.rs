@@ -6,12 +6,11 @@ use hourhand_core::clock::wall_ms;
 use http::StatusCode;
 use maud::{Html, html};
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::bulks::{BulkOperation, BulkRequest};
 use crate::api::call::BufferedHttpResponse;
 use crate::api::query::QueryParams;
-use crate::dashboard::address::redirect_to;
+use crate::api::{ApiError, RouteResult};
+use crate::dashboard::address::{redirect_to, redirect_to_another_runner};
 use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::text::{format_count, format_jobs, from_now, link};
 use crate::dashboard::request::DashboardRequest;
@@ -39,13 +38,18 @@ pub(super) fn start(
     Ok(redirect_to(&progress_url(&bulk, path, query)))
 }
 
+/// A time that the page has put into the form, in milliseconds since 1970.
+pub(super) fn time_field(request: &DashboardRequest, name: &'static str) -> Result<u64, ApiError> {
+    let ms = request.field(name).and_then(|text| text.parse().ok());
+    ms.ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "this page is too old: load it again"))
+}
+
 /// Stops the operation that the form names.
 pub(super) fn stop(request: &DashboardRequest, path: &str, query: &QueryParams) -> RouteResult {
     let Some(bulk) = find_operation(request, request.field("bulk")) else {
         let detail =
             "this change runs on a runner that this page can’t reach, or has ended: try again";
-        return request
-            .redirect_to_another_runner()
+        return redirect_to_another_runner(&request.uri)
             .ok_or_else(|| ApiError::new(StatusCode::CONFLICT, detail));
     };
 
@@ -63,7 +67,7 @@ pub(super) fn redirect_if_on_another_runner(
     request: &DashboardRequest,
 ) -> Option<BufferedHttpResponse> {
     if is_on_another_runner(request) {
-        request.redirect_to_another_runner()
+        redirect_to_another_runner(&request.uri)
     } else {
         None
     }

@@ -17,8 +17,7 @@ use maud::{Html, html};
 use tokio::sync::Mutex;
 
 use self::sums::{AMONG_OTHERS, AttemptTotalsByBarAndKind, ChartTimeWindow, NO_DATA};
-use crate::api::ApiError;
-use crate::api::RouteResult;
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::parts::charts::{format_quantile, range_charts};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::marks::ChartEventMarkers;
@@ -172,7 +171,7 @@ impl<'a> ChartsPageParams<'a> {
                 ));
             }
             Some(text) => parse_timestamp_ms(text)
-                .map_err(|error| ApiError::bad_request(format!("until: {error}")))?
+                .map_err(|error| ApiError::in_param("until", error))?
                 .div_ceil(60_000),
         };
         let until = until

@@ -11,18 +11,15 @@ use hourhand_admin::operate::dead::{
 use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::{JobState, JobView};
-use hourhand_core::names::JobId;
-use hourhand_core::names::Name;
+use hourhand_core::names::{JobId, Name};
 use hourhand_store::{ConcurrencyKeyStatus, JobChange, JobListQuery};
-use http::StatusCode;
 use maud::{Html, html};
 
 use super::bulk;
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
-use crate::api::RouteResult;
 use crate::api::bulks::BulkRequest;
 use crate::api::routes::filter::JobFilter;
-use crate::api::{ApiError, StoreWithCaches};
+use crate::api::{ApiError, RouteResult, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::badges::count_dead_letters;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
@@ -264,7 +261,7 @@ fn dead_letter_query<'a>(
         Some(text) => text
             .parse::<Name>()
             .map(Some)
-            .map_err(|error| ApiError::bad_request(format!("{name}: {error}"))),
+            .map_err(|error| ApiError::in_param(name, error)),
     };
     let queue = parse("queue")?;
     let kind = parse("kind")?;
@@ -408,17 +405,8 @@ pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     let description =
         action.imperative_text(&format!("dead letters of {kind}{queue} with “{error}”"));
 
-    let parse_ms = |name| {
-        request
-            .field(name)
-            .and_then(|text| text.parse::<u64>().ok())
-    };
-    let (Some(until_ms), Some(last_ms)) = (parse_ms("until"), parse_ms("last")) else {
-        return Err(ApiError::new(
-            StatusCode::CONFLICT,
-            "this page is too old: load it again",
-        ));
-    };
+    let until_ms = bulk::time_field(&request, "until")?;
+    let last_ms = bulk::time_field(&request, "last")?;
     // The store checks `until_ms` as it changes a job. `last_ms` also spares a job that the page
     // missed although the store has an earlier time for it: its write was under way, or the clock
     // of its shard is behind.

@@ -9,8 +9,7 @@ use hourhand_monitor::verdict::FleetHealthVerdict;
 use hourhand_store::store_view::StoreStatsSnapshot;
 use maud::{Html, html};
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::markup::{hidden, table_head};

@@ -16,12 +16,11 @@ use http::header::CONTENT_DISPOSITION;
 use maud::{Html, html};
 
 use super::jobs::job_state_badge;
-use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
 use crate::api::call::BufferedHttpResponse;
 use crate::api::routes::jobs::{change_job_as, edit_job_as};
 use crate::api::routes::page::{check_job_visible, redact_job, redact_waits, redacted_steps};
-use crate::api::{ApiError, StoreWithCaches};
+use crate::api::{ApiError, RouteResult, StoreWithCaches};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
@@ -29,9 +28,9 @@ use crate::dashboard::parts::content::{self, plain_text};
 use crate::dashboard::parts::fields::{self, Autofocus, FormError, FormFieldRenderer};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::markup::live_timestamp;
-use crate::dashboard::parts::text::exact_time;
-use crate::dashboard::parts::text::format_count_with_noun;
-use crate::dashboard::parts::text::{format_micros, from_now, full_time, job_url, link};
+use crate::dashboard::parts::text::{
+    exact_time, format_count_with_noun, format_micros, from_now, full_time, job_url, link,
+};
 use crate::dashboard::parts::{attempts, related, steps, timeline};
 use crate::dashboard::request::DashboardRequest;
 

@@ -13,11 +13,10 @@ use maud::{Html, html};
 
 use super::bulk;
 use super::overview::pause_form;
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::query::QueryParams;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::{redact_job, search_visible_jobs};
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{RETENTION_NOTE, clock_time, link, time};
 use crate::dashboard::request::DashboardRequest;
@@ -182,23 +181,16 @@ fn section_params<'a>(cursor: &'a str, states: &'a str) -> Vec<(&'static str, &'
 }
 
 pub(crate) async fn show(request: DashboardRequest) -> RouteResult {
-    JobListPageRequest::new(request, "/jobs").show().await
+    JobListPageRequest::new(request).show().await
 }
 
 pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
-    JobListPageRequest::new(request, "/jobs").submit().await
-}
-
-pub(crate) async fn show_retries(request: DashboardRequest) -> RouteResult {
-    JobListPageRequest::new(request, "/retries").show().await
-}
-
-pub(crate) async fn submit_retries(request: DashboardRequest) -> RouteResult {
-    JobListPageRequest::new(request, "/retries").submit().await
+    JobListPageRequest::new(request).submit().await
 }
 
 impl JobListPageRequest {
-    fn new(request: DashboardRequest, path: &'static str) -> Self {
+    fn new(request: DashboardRequest) -> Self {
+        let path = request.path;
         let params =
             names::trim_params(&request.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
         Self {
@@ -249,7 +241,7 @@ impl JobListPageRequest {
             "stop" => return bulk::stop(&self.request, self.path, &self.params),
             action => action
                 .parse()
-                .map_err(|error| ApiError::bad_request(format!("action: {error}")))?,
+                .map_err(|error| ApiError::in_param("action", error))?,
         };
 
         let notice = selected::change_selected_jobs(&self.request, action).await?;

@@ -13,15 +13,13 @@ use maud::{Html, html};
 
 use super::jobs::names::{KindAndQueueSuggestions, trim_params};
 use super::jobs::table::plain_job_table;
-use crate::api::RouteResult;
 use crate::api::access::tokens::ApiCaller;
 use crate::api::routes::page::redact_job;
-use crate::api::{ApiError, StoreWithCaches};
+use crate::api::{ApiError, RouteResult, StoreWithCaches};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::markup::{count_cell, filter_field, filter_form};
 use crate::dashboard::parts::related::{key_url, linked_job};
-use crate::dashboard::parts::text::job_url;
-use crate::dashboard::parts::text::{format_count, format_jobs, link, truncated_link};
+use crate::dashboard::parts::text::{format_count, format_jobs, job_url, link, truncated_link};
 use crate::dashboard::request::DashboardRequest;
 
 pub(crate) const LIST_PARAMS: &[&str] = &["queue", "key"];
@@ -152,14 +150,14 @@ struct ConcurrencyKeyBacklogs {
 async fn read_backlogs(
     caller: &ApiCaller,
     backend: &StoreWithCaches,
-    queues: &[Option<&Name>],
+    queues: &[Option<Name>],
 ) -> Result<ConcurrencyKeyBacklogs, ApiError> {
     let mut held = Vec::new();
     let mut others = Vec::new();
     let mut more_held = false;
     let mut skipped_below = 1;
 
-    for queue in queues.iter().copied().take(QUEUES_MAX) {
+    for queue in queues.iter().map(Option::as_ref).take(QUEUES_MAX) {
         let found = backend.store.held_keys_of(queue).await?;
         // The held keys may have the longest backlogs too.
         let longest = backend
@@ -201,10 +199,7 @@ async fn backlog_sections(
     queue: Option<&Name>,
     now_ms: u64,
 ) -> Result<Html, ApiError> {
-    let queues: Vec<Option<&Name>> = match (&caller.queues, queue) {
-        (Some(own), None) => own.iter().map(Some).collect(),
-        _ => vec![queue],
-    };
+    let queues = caller.queues_to_list(queue);
     let ConcurrencyKeyBacklogs {
         held,
         others,

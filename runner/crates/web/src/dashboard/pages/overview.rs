@@ -14,11 +14,10 @@ use hourhand_util::phrases::human_duration;
 use http::StatusCode;
 use maud::{Html, html};
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::access::sign_in::BrowserSession;
 use crate::api::access::tokens::{ApiCaller, TokenRole};
 use crate::api::routes::page::REDACTED_RUNNER;
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::overview_snapshot::OverviewSnapshot;
 use crate::dashboard::parts::badges::NavigationBadges;
@@ -222,15 +221,6 @@ impl OverviewTableRenderer<'_> {
         self.overview.snapshot.counts.now_ms
     }
 
-    /// The dead letters of a queue: grouped by error, if the token may read errors.
-    fn dead_letters_url(&self, queue: &str) -> String {
-        if self.caller().may_read_payloads {
-            link("/dead", &[("queue", queue)])
-        } else {
-            link("/jobs", &[("state", "dead"), ("queue", queue)])
-        }
-    }
-
     fn queues_table(&self) -> Html {
         let counts = &self.overview.snapshot.counts;
         let mut indexes = self.overview.queue_order.clone();
@@ -333,7 +323,7 @@ impl OverviewTableRenderer<'_> {
                 }
                 @if counts.dead > 0 {
                     td.n.bad data-label="dead" {
-                        a href=(self.dead_letters_url(name)) { (format_count(counts.dead)) }
+                        a href=(link("/dead", &[("queue", name)])) { (format_count(counts.dead)) }
                     }
                 } @else {
                     (count_cell("dead", 0))

@@ -13,10 +13,9 @@ use maud::{Html, html};
 
 use super::jobs::{FINISHED_STATES, UNFINISHED_STATES, search_progress_note, table};
 use super::overview::{failed_attempts_label, heartbeat_status};
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::text::{link, time};
 use crate::dashboard::request::DashboardRequest;

@@ -6,13 +6,12 @@ use futures_util::future::try_join_all;
 use hourhand_admin::json::job_out::duration_us;
 use hourhand_admin::json::schedule_out::{ScheduleDetailsOut, ScheduleFireTimeOut};
 use hourhand_admin::operate::schedules::listed::ValidAndBrokenSchedules;
-use hourhand_core::job::JobState;
-use hourhand_core::job::JobView;
+use hourhand_core::job::{JobState, JobView};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_lane_served;
-use hourhand_handlers::schedule::MISSED_REASON;
 use hourhand_handlers::schedule::{
-    MissedSlotPolicy, OverlapPolicy, Schedule, ScheduleRecord, ScheduleTimes, slot_id,
+    MISSED_REASON, MissedSlotPolicy, OverlapPolicy, Schedule, ScheduleRecord, ScheduleTimes,
+    slot_id,
 };
 use hourhand_util::document::format_duration_ms;
 use maud::{Html, html};
@@ -21,10 +20,9 @@ use super::jobs::job_state_badge;
 use super::schedules::{
     self, action_form, broken_list, describe_times, last_run_label, next_run_label, origin_label,
 };
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::routes::page::{check_job_visible, redact_job};
 use crate::api::routes::schedules::visible_schedules;
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::markup::text_box;
 use crate::dashboard::parts::text::{format_micros, job_url, last_error, link};

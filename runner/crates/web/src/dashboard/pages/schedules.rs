@@ -12,9 +12,8 @@ use hourhand_handlers::schedule::{
 };
 use maud::{Html, html};
 
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::routes::schedules::{bounds_guard, visible_schedules};
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::address::redirect_to;
 use crate::dashboard::form::ShownItemFingerprint;
 use crate::dashboard::parts::confirmation::confirmation_dialog;
@@ -281,7 +280,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
         .field("schedule")
         .unwrap_or_default()
         .parse::<Name>();
-    let name = name.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let name = name.map_err(ApiError::bad_request)?;
 
     let (record, _) = schedules::find(store, &name).await?;
     let guard = |record: &ScheduleRecord| {

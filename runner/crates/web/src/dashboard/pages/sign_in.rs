@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::response::IntoResponse;
-use axum::response::Redirect;
+use axum::response::{IntoResponse, Redirect};
 use http::header::{AUTHORIZATION, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
@@ -17,11 +16,11 @@ use crate::api::access::origin::is_forwarded_https;
 use crate::api::access::sign_in::{SESSION_LIFETIME, cookie_name};
 use crate::api::access::tokens::parse_bearer_token;
 use crate::api::body::{collect_body, discard_body};
-use crate::api::header_text;
-use crate::api::{ApiError, ApiState};
+use crate::api::{ApiError, ApiState, header_text};
 use crate::dashboard::DashboardState;
-use crate::dashboard::address::html_response;
-use crate::dashboard::address::{parameter, redirect_to_another_runner, relative_root};
+use crate::dashboard::address::{
+    html_response, parameter, redirect_to_another_runner, relative_root,
+};
 use crate::dashboard::assets::asset_url;
 use crate::dashboard::parts::layout;
 use crate::dashboard::visit::is_page;

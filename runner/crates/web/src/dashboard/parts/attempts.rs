@@ -9,8 +9,7 @@ use hourhand_store::AttemptLog;
 use maud::{Html, html};
 
 use super::markup::text_box;
-use super::text::format_count_with_noun;
-use super::text::{exact_time, format_failure, format_micros, runner_link};
+use super::text::{exact_time, format_count_with_noun, format_failure, format_micros, runner_link};
 
 /// Bytes of an error that the page shows in full. A longer one scrolls.
 const ERROR_MAX: usize = 600;

@@ -6,8 +6,7 @@ use maud::{Html, html};
 
 use super::json_tree;
 use super::markup::{tab, text_box};
-use super::text::link;
-use super::text::{format_size, job_url};
+use super::text::{format_size, job_url, link};
 use crate::dashboard::request::DashboardRequest;
 
 /// Bytes of a text that a page shows. The rest is in the download.

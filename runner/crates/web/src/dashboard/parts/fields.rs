@@ -40,7 +40,7 @@ impl FormError {
     }
 
     pub(crate) fn invalid_input(field: &'static str, error: impl ToString) -> Self {
-        Self::in_field(field, ApiError::bad_request(error.to_string()))
+        Self::in_field(field, ApiError::bad_request(error))
     }
 }
 

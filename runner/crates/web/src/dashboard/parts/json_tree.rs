@@ -13,10 +13,11 @@ const ENTRIES_MAX: usize = 2_000;
 /// Parts with more entries than this are folded.
 const EXPANDED_ENTRIES_MAX: usize = 30;
 
-enum RawJsonContainer<'a> {
-    /// Keys may come twice.
-    Object(Vec<(String, &'a RawValue)>),
-    Array(Vec<&'a RawValue>),
+/// An object or an array.
+struct RawJsonContainer<'a> {
+    /// By key or index. Keys may come twice.
+    entries: Vec<(String, &'a RawValue)>,
+    noun: &'static str,
 }
 
 impl<'de> Deserialize<'de> for RawJsonContainer<'de> {
@@ -34,15 +35,21 @@ impl<'de> Deserialize<'de> for RawJsonContainer<'de> {
                 while let Some(entry) = map.next_entry()? {
                     entries.push(entry);
                 }
-                Ok(RawJsonContainer::Object(entries))
+                Ok(RawJsonContainer {
+                    entries,
+                    noun: "keys",
+                })
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
                 let mut entries = Vec::new();
                 while let Some(entry) = list.next_element()? {
-                    entries.push(entry);
+                    entries.push((entries.len().to_string(), entry));
                 }
-                Ok(RawJsonContainer::Array(entries))
+                Ok(RawJsonContainer {
+                    entries,
+                    noun: "items",
+                })
             }
         }
 
@@ -52,36 +59,22 @@ impl<'de> Deserialize<'de> for RawJsonContainer<'de> {
 
 /// The tree of an object or an array; `None` for other texts, and for large ones.
 pub(crate) fn render(text: &str) -> Option<Html> {
-    let entries = serde_json::from_str::<RawJsonContainer<'_>>(text).ok()?;
+    let container = serde_json::from_str::<RawJsonContainer<'_>>(text).ok()?;
     let mut entries_left = ENTRIES_MAX;
-    let rows = render_entries(&entries, DEPTH_MAX, &mut entries_left)?;
+    let rows = render_entries(&container, DEPTH_MAX, &mut entries_left)?;
     Some(html! { ul.json { (rows) } })
 }
 
 /// The list items for an object or an array; `None` once `entries_left` is used up.
 fn render_entries(
-    entries: &RawJsonContainer<'_>,
+    container: &RawJsonContainer<'_>,
     depth_left: usize,
     entries_left: &mut usize,
 ) -> Option<Html> {
     let mut rows = Vec::new();
-    let mut add = |key: &str, value: &RawValue| {
+    for (key, value) in &container.entries {
         *entries_left = entries_left.checked_sub(1)?;
         rows.push(render_entry(key, value, depth_left, entries_left)?);
-        Some(())
-    };
-
-    match entries {
-        RawJsonContainer::Object(entries) => {
-            for (key, value) in entries {
-                add(key, value)?;
-            }
-        }
-        RawJsonContainer::Array(entries) => {
-            for (index, value) in entries.iter().enumerate() {
-                add(&index.to_string(), value)?;
-            }
-        }
     }
     Some(html! { @for row in &rows { (row) } })
 }
@@ -98,21 +91,17 @@ fn render_entry(
     } else {
         None
     };
-    let (count, noun) = match &inner {
-        Some(RawJsonContainer::Object(entries)) => (entries.len(), "keys"),
-        Some(RawJsonContainer::Array(entries)) => (entries.len(), "items"),
-        None => (0, ""),
-    };
-    let Some(inner) = inner.filter(|_| count > 0) else {
+    let Some(inner) = inner.filter(|inner| !inner.entries.is_empty()) else {
         return Some(html! { li { b { (key) } " " (text) } });
     };
 
-    let inner = render_entries(&inner, depth_left - 1, entries_left)?;
+    let count = inner.entries.len();
+    let rows = render_entries(&inner, depth_left - 1, entries_left)?;
     Some(html! {
         li {
             details open[count <= EXPANDED_ENTRIES_MAX] {
-                summary { b { (key) } " " span.dim { (count) " " (noun) } }
-                ul { (inner) }
+                summary { b { (key) } " " span.dim { (count) " " (inner.noun) } }
+                ul { (rows) }
             }
         }
     })

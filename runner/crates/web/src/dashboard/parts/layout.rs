@@ -162,12 +162,7 @@ fn navigation(
             }
         }
     };
-    // Only a token that may read errors gets the page that groups by error.
-    let dead_path = if caller.may_read_payloads {
-        "/dead"
-    } else {
-        "/jobs?state=dead"
-    };
+
     let join_names =
         |names: &BTreeSet<Name>| Vec::from_iter(names.iter().map(Name::as_str)).join(", ");
 
@@ -176,7 +171,7 @@ fn navigation(
             (nav_link("/", html! { "Overview" }))
             (nav_link("/jobs", html! { "Jobs" }))
             (nav_link("/retries", html! { "Retries " (context.badges.retries()) }))
-            (nav_link(dead_path, html! { "Dead letters " (context.badges.dead()) }))
+            (nav_link("/dead", html! { "Dead letters " (context.badges.dead()) }))
             (nav_link("/keys", html! { "Keys" }))
             (nav_link("/batches", html! { "Batches" }))
             (nav_link("/schedules", html! { "Schedules" }))

@@ -14,8 +14,7 @@ use hourhand_fleet::delay::ProblemCause;
 use hourhand_store::{ConcurrencyKeyRef, ConcurrencyKeyStatus, OperatorStore};
 use maud::{Html, html};
 
-use super::text::job_url;
-use super::text::{format_count_with_noun, format_jobs, link};
+use super::text::{format_count_with_noun, format_jobs, job_url, link};
 
 /// The address of a key's page. Only a limit key has a kind.
 pub(crate) fn key_url(queue: &Name, kind: Option<&Name>, key: &str) -> String {

@@ -25,7 +25,7 @@ use crate::dashboard::parts::text::{
 /// Kinds on the page.
 const KINDS_MAX: usize = 500;
 
-/// The attempts of one kind, by the name of its version. Those that were lost with a runner have none.
+/// The attempts of one kind, by the name of its version. Lost attempts and deliveries of events have none.
 type AttemptCountsByVersion<'a> = BTreeMap<&'a str, KindMinuteCounts>;
 
 pub(super) struct ServedKindsTable<'a> {
@@ -91,7 +91,7 @@ impl ServedKindsTable<'_> {
             file.and_then(|file| Some((file.version.as_ref()?.full_name(), file.since_ms)));
         // The settings of another runner may give the same version other limits and grants.
         let on_this_runner =
-            html! { @if runners.len() > 1 { " " span.dim { "on " (self.local_name) } } };
+            html! { @if self.live.len() > 1 { " " span.dim { "on " (self.local_name) } } };
 
         html! {
             tr id=(format!("handler-{kind}")) {
@@ -151,7 +151,9 @@ impl ServedKindsTable<'_> {
                             (format_count_with_noun(counts.runs(), "run")) ", "
                             span.(if counts.failed() > 0 { "bad" } else { "dim" }) { (format_count(counts.failed())) " failed" }
                             " "
-                            @if attempts.len() > 1 || runners_by_version.len() > 1 || !runners_by_version.contains_key(version) {
+                            @if version.is_empty() {
+                                span.dim { "delivering events" }
+                            } @else if attempts.len() > 1 || runners_by_version.len() > 1 || !runners_by_version.contains_key(version) {
                                 span.dim { "with " (version_label(self.releases, kind, version)) }
                             }
                         }

@@ -8,10 +8,9 @@ use hourhand_handlers::canary::CanaryState;
 use maud::{Html, html};
 
 use super::releases::{release_description, switch_time, version_label};
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::access::tokens::TokenRole;
 use crate::api::routes::canaries::{decide_canary, may_decide};
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::parts::confirmation::confirmation_dialog;
 use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::text::{format_count, format_count_with_noun, link, time};
@@ -43,7 +42,7 @@ pub(crate) async fn submit(request: DashboardRequest) -> RouteResult {
     let notes = if let Some(decision) = decision {
         let kind = field("kind")
             .parse::<Name>()
-            .map_err(|error| ApiError::bad_request(error.to_string()))?;
+            .map_err(ApiError::bad_request)?;
         decide_canary(store, caller, &kind, &decision, field("mark")).await?
     } else {
         let from = field("release")

@@ -8,15 +8,13 @@ use hourhand_admin::operate::search::JobSearchFilter;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::JobState;
 use hourhand_store::{JobListQuery, QueueSelection};
-use http::StatusCode;
 use maud::{Html, html};
 
 use super::{JobListPageRequest, bulk, filters};
-use crate::api::ApiError;
-use crate::api::RouteResult;
 use crate::api::bulks::{BulkRequest, required_role};
 use crate::api::routes::filter::JobFilter;
 use crate::api::routes::page::search_visible_jobs;
+use crate::api::{ApiError, RouteResult};
 use crate::dashboard::parts::layout::PageLayout;
 use crate::dashboard::parts::markup::hidden;
 use crate::dashboard::parts::text::format_jobs;
@@ -170,13 +168,8 @@ async fn count_jobs(
 }
 
 pub(super) async fn start(list: &JobListPageRequest, action: BulkAction) -> RouteResult {
-    let until_ms = list
-        .request
-        .field("until")
-        .and_then(|text| text.parse().ok());
-    let too_old = || ApiError::new(StatusCode::CONFLICT, "this page is too old: load it again");
-
-    let request = bulk_request(list, action, until_ms.ok_or_else(too_old)?).await?;
+    let until_ms = bulk::time_field(&list.request, "until")?;
+    let request = bulk_request(list, action, until_ms).await?;
     // The filter is in the URL. One in the form must not be taken for none.
     let known = ["form", "action", "until", "count"];
     list.request.form.check_fields(&known)?;

@@ -53,7 +53,7 @@ pub(super) async fn change_selected_jobs(
     request.caller().check_role(required_role(action))?;
 
     let change = action.change(request.dashboard.api.retention.for_cancels());
-    let chosen = request.fields("job").map(|queue_and_id| {
+    let chosen = request.form.values("job").map(|queue_and_id| {
         let (queue, id) = queue_and_id.split_once('/').unwrap_or((queue_and_id, ""));
         request.parse_allowed_job(queue, id)
     });

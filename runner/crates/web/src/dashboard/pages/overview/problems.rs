@@ -248,11 +248,7 @@ impl<'a> VisibleFleetProblems<'a> {
     fn links_for_fleet_problem(&self, problem: &FleetProblem) -> Vec<LabelledUrl> {
         let is_bound = self.caller.is_bound();
         let name = problem.name.as_deref().unwrap_or_default();
-        let dead_letters = if self.caller.may_read_payloads {
-            link("/dead", &[("kind", name)])
-        } else {
-            link("/jobs", &[("state", "dead"), ("kind", name)])
-        };
+        let dead_letters = link("/dead", &[("kind", name)]);
         let failed_jobs = if problem.are_most_dead {
             (dead_letters.clone(), "Show its dead letters")
         } else {
