@@ -61,7 +61,7 @@ check_sdk_features() {
 # The same holds for the client and the receiver.
 check_jobs_features() {
     set -- --locked --package hourhand-jobs --target-dir target/guests-native
-    cargo clippy "$@" --features client -- --deny warnings && cargo clippy "$@" --features receiver -- --deny warnings &&
+    cargo clippy "$@" --features client,tls-from-app -- --deny warnings && cargo clippy "$@" --features receiver -- --deny warnings &&
         cargo clippy "$@" --all-features --all-targets -- --deny warnings && cargo test --quiet "$@" --all-features
 }
 

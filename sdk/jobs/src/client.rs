@@ -41,9 +41,19 @@
 //! For an `https` URL, the client trusts the system's certificate authorities, or else those in `SSL_CERT_FILE`.
 //! A self-signed certificate needs `basicConstraints=CA:FALSE`. The client follows no redirects, and uses no proxy and no Unix socket.
 //!
-//! The client uses the default `CryptoProvider` of rustls if you have installed one, and otherwise ring.
-//! If another dependency enables aws-lc-rs and leaves the choice to rustls, install one at the start of `main`,
-//! because rustls panics in that dependency when it has two to choose from.
+//! rustls needs a crypto provider, and panics in any crate that leaves the choice to it if a program has two. So this crate turns
+//! on none by itself, and `client` needs one of these features:
+//!
+//! | feature | when to use it |
+//! |---|---|
+//! | `tls-from-app` | The runner's URL is `http`, or your application already uses rustls. The client takes the provider that you have installed, or else the one that your rustls features select. With an `https` URL and no provider, rustls panics when you create the client. |
+//! | `tls-ring` | The URL is `https`, and your application has no provider, or uses ring too. |
+
+#[cfg(not(any(feature = "tls-from-app", feature = "tls-ring")))]
+compile_error!(
+    "the feature `client` of hourhand-jobs needs one more feature. Add `tls-ring` if the runner's URL is https and your \
+     application doesn't use rustls. Otherwise add `tls-from-app`"
+);
 
 mod answers;
 mod api;

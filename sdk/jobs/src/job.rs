@@ -39,7 +39,7 @@ pub enum OnConflict {
     Keep,
     /// Is a conflict, and changes nothing.
     Reject,
-    /// Overwrites a waiting job, or creates a new job if that one has ended.
+    /// Overwrites a waiting job, or creates a new job if that one has ended. A running job is a conflict.
     Replace,
     /// Changes the due time of a waiting job, or creates a new job if that one has ended.
     Reschedule,

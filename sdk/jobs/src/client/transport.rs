@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,8 +12,7 @@ use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client as ConnectionPool, Error as PoolError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use serde_json::Value;
 
 use crate::InvalidArgument;
@@ -34,7 +32,14 @@ pub(super) struct Transport {
     /// Without a slash at its end.
     pub(super) url: String,
     authorization: HeaderValue,
-    pool: ConnectionPool<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    pool: Pool,
+}
+
+/// Only `https` touches rustls, so a program that doesn't use it needs no crypto provider and no certificates.
+#[derive(Debug)]
+enum Pool {
+    Plain(ConnectionPool<HttpConnector, Full<Bytes>>),
+    Tls(ConnectionPool<HttpsConnector<HttpConnector>, Full<Bytes>>),
 }
 
 pub(super) struct Response {
@@ -77,20 +82,26 @@ impl Transport {
                 "token or HOURHAND_TOKEN: expected the one word that `hourhand token add` prints",
             )
         })?;
-        let tls = tls_settings(&url).map_err(|error| {
-            InvalidArgument(format!(
-                "cannot set up TLS: {error}: install ca-certificates, or set SSL_CERT_FILE"
-            ))
-        })?;
 
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let pool = ConnectionPool::builder(TokioExecutor::new())
+        let mut builder = ConnectionPool::builder(TokioExecutor::new());
+        builder
             .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_timer(TokioTimer::new())
-            .build(HttpsConnector::from((tcp, tls)));
+            .pool_timer(TokioTimer::new());
+
+        let pool = if url.scheme_str() == Some("https") {
+            let tls = tls_settings().map_err(|error| {
+                InvalidArgument(format!(
+                    "cannot set up TLS: {error}: install ca-certificates, or set SSL_CERT_FILE"
+                ))
+            })?;
+            Pool::Tls(builder.build(HttpsConnector::from((tcp, tls))))
+        } else {
+            Pool::Plain(builder.build(tcp))
+        };
 
         Ok(Self {
             url: url.to_string().trim_end_matches('/').to_owned(),
@@ -143,7 +154,11 @@ impl Transport {
             request = request.header(CONTENT_TYPE, "application/json");
         }
 
-        let response = self.pool.request(request.body(Full::new(body))?).await?;
+        let request = request.body(Full::new(body))?;
+        let response = match &self.pool {
+            Pool::Plain(pool) => pool.request(request).await?,
+            Pool::Tls(pool) => pool.request(request).await?,
+        };
         let (head, body) = response.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
 
@@ -175,25 +190,23 @@ fn bearer_header(token: &str) -> Option<HeaderValue> {
     Some(header)
 }
 
-/// Reads the system's certificates only for `https`, because a small container has none.
-fn tls_settings(url: &Uri) -> Result<ClientConfig, BoxError> {
-    let provider = match CryptoProvider::get_default() {
-        Some(installed) => Arc::clone(installed),
+fn tls_settings() -> Result<ClientConfig, BoxError> {
+    // rustls can't choose by itself if another crate has turned on a second provider.
+    #[cfg(feature = "tls-ring")]
+    if rustls::crypto::CryptoProvider::get_default().is_none() {
         #[allow(
             deprecated,
-            reason = "aws-lc-rs takes minutes longer to build, and can be installed instead"
+            reason = "aws-lc-rs takes minutes longer to build, and `tls-from-app` can use it"
         )]
-        None => Arc::new(ring::default_provider()),
-    };
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let ring = rustls::crypto::ring::default_provider();
+        let builder = ClientConfig::builder_with_provider(ring.into())
+            .with_safe_default_protocol_versions()?;
+        return Ok(builder.with_native_roots()?.with_no_client_auth());
+    }
 
-    let builder = if url.scheme_str() == Some("https") {
-        builder.with_native_roots()?
-    } else {
-        builder.with_root_certificates(RootCertStore::empty())
-    };
-    Ok(builder.with_no_client_auth())
+    Ok(ClientConfig::builder()
+        .with_native_roots()?
+        .with_no_client_auth())
 }
 
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
