@@ -240,7 +240,7 @@ bench-kinds: setup ## runs and bulk enqueues with 1, 30 and 300 kinds, on both s
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/peers/kinds.py $(if $(HOURHAND_BIN),,--build plain) $(addprefix --rounds ,$(ROUNDS)) $(BENCH)
 
-bench-loop: setup ## how soon a change in JavaScript or Python shows, and what their jobs cost: BEFORE=path/to/an/earlier/hourhand (some five minutes)
+bench-loop: setup ## how soon a change of a handler shows, and what jobs in JavaScript and Python cost: BEFORE=path/to/an/earlier/hourhand (some five minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/loop.py "$(or $(HOURHAND_BIN),target/release/hourhand)" $(if $(BEFORE),--before "$(BEFORE)") $(BENCH)
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""How long a change of a handler in JavaScript or Python takes to show, with two builds of Hourhand, and what a job of
-these languages costs: see "The development loop" in docs/dev/performance.md."""
+"""How long a change of a handler takes to show, with two builds of Hourhand, and what a job in JavaScript or Python
+costs: see "The development loop" in docs/dev/performance.md."""
 
 import argparse
 import json
@@ -28,9 +28,14 @@ DEV_STORE = ("--store", "sqlite://.hourhand/dev.db")
 PAYLOAD = '{"name":"Ada"}'
 # Each version has a new word after this text, which is in the source once, and in the result.
 GREETING = "hello, "
-# What is measured, the highest ratio to the earlier build, and the target in seconds.
-GOALS = {"from saving a file to the job's result": (0.1, 2), "a runner loads the next version": (0.2, 1)}
-SAVE, LOAD = GOALS
+SAVE, LOAD = "from saving a file to the job's result", "a runner loads the next version"
+# Crates that bring a module in Rust to over 1 MB, and the statements that use them.
+LARGE_CRATES = ("regex@1", "url@2", "chrono@0.4")
+LARGE_STATEMENTS = """
+    let words = regex::Regex::new(r"\\w+")?.find_iter(&order.name).count();
+    let url = url::Url::parse(&format!("https://example.org/{}", order.name))?;
+    log::info!("{words} {url} {}", chrono::Utc::now().to_rfc3339());
+"""
 
 
 @dataclass(frozen=True)
@@ -38,21 +43,29 @@ class Language:
     # Of `handler new` and of the file to edit, the first that a build has.
     templates: tuple[str, ...]
     sources: tuple[str, ...]
-    example: str
+    # For each figure that is measured: the highest ratio to the earlier build, and the target in seconds.
+    goals: dict[str, tuple[float, int]]
+    example: str = ""
     # A handler that is added to the example, whose own jobs need a database and a payment API.
-    greeter: str
+    greeter: str = ""
 
 
+SCRIPT_GOALS = {SAVE: (0.1, 2), LOAD: (0.2, 1)}
+# The module of `dev` is a build for development, which no runner gets.
+RUST = Language(("rust",), ("src/lib.rs",), {SAVE: (0.5, 3)})
 LANGUAGES = {
+    "Rust": RUST,
     "JavaScript": Language(
         ("ts", "js"),
         ("handler.ts", "handler.js"),
+        SCRIPT_GOALS,
         "typescript",
         f'\nexport const {KIND} = handler("{KIND}", () => "{GREETING}Ada");\n',
     ),
     "Python": Language(
         ("python",),
         ("handlers.py", "job_handler.py"),
+        SCRIPT_GOALS,
         "python",
         f'\n\n@handler\ndef {KIND}(_: object, job: Job) -> str:\n    return "{GREETING}Ada"\n',
     ),
@@ -99,6 +112,12 @@ class Project:
         with self.source().open("a") as source:
             source.write(self.language.greeter)
 
+    def enlarge(self) -> None:
+        """Makes the module of a new project in Rust as large as that of a real application."""
+        run(["cargo", "add", *LARGE_CRATES], self.folder, patience_s=PATIENCE_S)
+        last_statement = "    let text = "
+        self.source().write_text(self.source().read_text().replace(last_statement, LARGE_STATEMENTS + last_statement))
+
     def source(self) -> Path:
         return next(file for name in self.language.sources if (file := self.folder / name).exists())
 
@@ -109,13 +128,17 @@ class Project:
         self.dev = self.spawn("dev", self.folder, self.cache)
         until_logged(self.dev, SERVED, 1)
         self.until_result(self.folder, GREETING, *DEV_STORE)
+        if LOAD in self.language.goals:
+            self.start_runner()
+        print(f"{self.name}: the first version serves", flush=True)
+
+    def start_runner(self) -> None:
         # With a copy of the cache, the runner needn't compile the first version again. It has none of the next.
         shutil.copytree(self.cache, self.home / "runner/cache")
         self.deploy(self.home / "runner")
         self.runner = self.spawn("run", self.home / "runner", self.home / "runner/cache")
         self.runner.wait_for(LOADED, PATIENCE_S)
         self.until_result(self.home / "runner", GREETING)
-        print(f"{self.name}: the first version serves", flush=True)
 
     def spawn(self, command: str, folder: Path, cache: Path) -> Process:
         # The log is outside of the project, whose files `dev` watches.
@@ -152,19 +175,24 @@ class Project:
         staged.write_text(source.read_text().replace(GREETING, greeting))
         # `dev` backs off if files keep changing within a second of its last output.
         time.sleep(1.1)
-        served, loaded = logged(self.dev, SERVED), logged(self.runner, LOADED)
+        served = logged(self.dev, SERVED)
         begun = time.monotonic()
         staged.rename(source)
         until_logged(self.dev, SERVED, served + 1)
         self.until_result(self.folder, greeting, *DEV_STORE)
         self.seconds[SAVE].append(time.monotonic() - begun)
+        print(f"{self.name}: saved {self.seconds[SAVE][-1]:.2f} s", flush=True)
+        if LOAD in self.language.goals:
+            self.load(greeting)
 
+    def load(self, greeting: str) -> None:
+        loaded = logged(self.runner, LOADED)
         begun = time.monotonic()
         self.deploy(self.home / "runner")
         until_logged(self.runner, LOADED, loaded + 1)
         self.until_result(self.home / "runner", greeting)
         self.seconds[LOAD].append(time.monotonic() - begun)
-        print(f"{self.name}: saved {self.seconds[SAVE][-1]:.2f} s, loaded {self.seconds[LOAD][-1]:.2f} s", flush=True)
+        print(f"{self.name}: loaded {self.seconds[LOAD][-1]:.2f} s", flush=True)
 
     def cost(self, jobs: int) -> str:
         """What a job and the module cost, on a runner that has compiled nothing before."""
@@ -198,15 +226,19 @@ def until_logged(process: Process, text: str, times: int) -> None:
 
 def report(rows: list[tuple[Project, Project | None]]) -> None:
     """Each row has a project, and the one that it is compared with."""
-    for figure, (most, target_s) in GOALS.items():
-        print(f"\n{figure}, seconds: at most {most} times as long as before; target {target_s} s")
+    for figure in (SAVE, LOAD):
+        print(f"\n{figure}, seconds")
         for project, before in rows:
+            if figure not in project.language.goals:
+                continue
+            most, target_s = project.language.goals[figure]
             times = project.seconds[figure]
             median = statistics.median(times)
             line = f"  {project.name:<28}{median:>7.2f}  ({min(times):.2f} to {max(times):.2f}, n = {len(times)})"
+            line += f"  target {target_s}"
             if before:
                 ratio = median / statistics.median(before.seconds[figure])
-                line += f"  {ratio:.3f} times as long{': MISSED' if ratio > most else ''}"
+                line += f"  {ratio:.3f} times as long, at most {most}{': MISSED' if ratio > most else ''}"
             print(line)
 
 
@@ -221,7 +253,7 @@ def options() -> argparse.Namespace:
     add = parser.add_argument
     add("binary", type=Path, help="the build to measure")
     add("--before", type=Path, help="an earlier build to compare it with")
-    add("--language", action="append", choices=LANGUAGES, help="only this one [default: both]")
+    add("--language", action="append", choices=LANGUAGES, help="only this one [default: all]")
     add("--rounds", type=positive, default=3, help="changes of each project [default: 3]")
     add("--rounds-before", type=positive, default=1, help="the same for the earlier build [default: 1]")
     add("--jobs", type=positive, default=100, help="jobs for the time of a job [default: 100]")
@@ -246,9 +278,14 @@ def measure(given: argparse.Namespace, top: Path, stack: ExitStack) -> None:
         new.append(project(language, "new project", given.binary, given.rounds))
         new[-1].create()
         rows.append((new[-1], before))
-        example = project(language, "example", given.binary, given.rounds)
-        example.copy_example()
-        rows.append((example, None))
+        if LANGUAGES[language] is RUST:
+            large = project(language, "1 MB", given.binary, given.rounds)
+            large.create()
+            large.enlarge()
+        else:
+            large = project(language, "example", given.binary, given.rounds)
+            large.copy_example()
+        rows.append((large, None))
     projects = [one for one, _ in rows]
 
     def start_all(language: Language) -> None:
@@ -266,7 +303,8 @@ def measure(given: argparse.Namespace, top: Path, stack: ExitStack) -> None:
     report(rows)
     print("\nwhat the language costs", flush=True)
     for one in new:
-        print(f"  {one.name:<28}{one.cost(given.jobs)}", flush=True)
+        if one.language is not RUST:
+            print(f"  {one.name:<28}{one.cost(given.jobs)}", flush=True)
 
 
 def main() -> int:

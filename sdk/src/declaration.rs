@@ -1,24 +1,45 @@
 //! A handler's line in the section `hourhand.handlers`.
 //!
-//! The macro writes all of it but the alias. That may belong to the payload's type, which only the compiler can read.
+//! The macro writes all of it but the kind and the alias. They may belong to the payload's type, which only the compiler can read.
+
+use hourhand_jobs::Job;
 
 use crate::Handler;
 
-/// The pieces of the line. `settings` is the macro's JSON object.
-const fn pieces<H: Handler>(settings: &'static str) -> [&'static str; 4] {
-    match H::ALIAS {
-        Some(alias) => {
-            let (_opening_brace, keys) = settings.split_at(1);
-            ["{\"alias\":\"", alias, "\",", keys]
-        }
-        None => [settings, "", "", ""],
-    }
+/// The pieces of the line. `settings` is the rest of the JSON object. A name has no character that JSON would escape.
+const fn pieces<H: Handler>(settings: &'static str) -> [&'static str; 6] {
+    let (alias_key, alias) = match H::ALIAS {
+        Some(alias) => ("\",\"alias\":\"", alias),
+        None => ("", ""),
+    };
+    ["{\"kind\":\"", H::KIND, alias_key, alias, "\"", settings]
 }
 
 /// The length of the line, in bytes.
 pub const fn declaration_len<H: Handler>(settings: &'static str) -> usize {
-    let [a, b, c, d] = pieces::<H>(settings);
-    a.len() + b.len() + c.len() + d.len()
+    let [a, b, c, d, e, f] = pieces::<H>(settings);
+    a.len() + b.len() + c.len() + d.len() + e.len() + f.len()
+}
+
+/// The alias of a job type, which is the name that its jobs have in the store.
+pub const fn alias_of<J: Job>() -> Option<&'static str> {
+    let kind = J::HANDLER_KIND.as_bytes();
+    let stored = J::KIND.as_bytes();
+
+    // A constant can't compare strings with `==`.
+    let mut same_bytes = 0;
+    while same_bytes < kind.len()
+        && same_bytes < stored.len()
+        && kind[same_bytes] == stored[same_bytes]
+    {
+        same_bytes += 1;
+    }
+
+    if same_bytes == kind.len() && same_bytes == stored.len() {
+        None
+    } else {
+        Some(J::KIND)
+    }
 }
 
 /// The line. `LEN` must be its [length](declaration_len).

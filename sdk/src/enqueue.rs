@@ -178,7 +178,7 @@ impl Enqueue {
     }
 
     /// Sets the job's id. If another job of the same queue has it, or has ended with it within the last 12 hours,
-    /// [`on_conflict`](Self::on_conflict) decides.
+    /// [`on_conflict`](Self::on_conflict) decides. To free it sooner, use [`id_until`](Self::id_until).
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.job.id = Some(id.into());
         self

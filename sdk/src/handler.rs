@@ -73,7 +73,7 @@ mod registry {
     }
 
     /// The handler of `kind`. The error lists the kinds that the module has.
-    /// A kind has at most one handler, because a second one fails to link.
+    /// A kind has at most one handler, because the runner refuses a module that declares it twice.
     pub(crate) fn find_handler(kind: &str) -> Result<HandlerFn, Vec<&'static str>> {
         let entries = std::iter::successors(HEAD.0.get(), |entry| entry.next.get());
 

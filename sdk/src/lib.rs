@@ -126,7 +126,7 @@
 //! `hourhand job logs ID` shows what the handler has written with `println!`, [`Context::info`] or the [`log`] module.
 //!
 //! With the SDK's `log` feature, which new projects have, the `log` crate writes there too, each line with its level.
-//! So does `tracing` after `cargo add tracing --features log`. Install no logger and no subscriber: the SDK has done that.
+//! So does `tracing`. Install no logger and no subscriber: the SDK has done that.
 //!
 //! # Further topics
 //!
@@ -204,7 +204,7 @@ pub mod __private {
     pub use hourhand_jobs::__private::empty_as_json;
     pub use hourhand_jobs::Job;
 
-    pub use crate::declaration::{declaration, declaration_len};
+    pub use crate::declaration::{alias_of, declaration, declaration_len};
     #[cfg(target_family = "wasm")]
     pub use crate::handler::HandlerListNode;
     pub use crate::payload::{PayloadDecoderSelector, SelectTypedPayloadDecoder};

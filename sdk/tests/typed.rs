@@ -41,3 +41,16 @@ fn a_renamed_workflow_hands_over_under_its_alias() {
     let run = TestHost::new().run::<renew>("");
     assert_eq!(run.enqueued[0].kind, "extend");
 }
+
+#[derive(Serialize, Deserialize, Job)]
+#[job(kind = "app.clean_up")]
+struct CleanUp {}
+
+#[handler(typed)]
+fn any_name(_: CleanUp) {}
+
+#[test]
+fn a_handler_has_the_kind_of_its_type_and_its_empty_result_reads_as_unit() {
+    assert_eq!(<any_name as hourhand_sdk::Handler>::KIND, "app.clean_up");
+    TestHost::new().run::<any_name>("{}").result::<()>();
+}

@@ -9,6 +9,7 @@ pub(crate) mod handler_run;
 mod init;
 pub(crate) mod languages;
 mod packages;
+mod rust_loop;
 mod sdk_messages;
 mod upgrade;
 mod workspace;

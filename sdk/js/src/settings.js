@@ -97,6 +97,7 @@ const SETTINGS = {
   secrets: ["secrets", list(name)],
   enqueue: ["enqueue", list(kinds)],
   state: ["state", flag],
+  sql: ["sql", text(/^(read|autocommit|write)$/, '"read", "autocommit" or "write"')],
   cron: ["cron", cron],
   tz: ["tz", text(/^[\w/+-]+$/, 'a time zone such as "Europe/Berlin"')],
 };

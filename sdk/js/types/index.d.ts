@@ -70,6 +70,8 @@ export interface Settings<P extends Parser | undefined = Parser | undefined> {
   maxAttempts?: number;
   /** `"exp(15s, 1h)"` (the default), `"exp(15s, 1h, 10%)"`, `"fixed(30s)"` or `"none"`. */
   backoff?: string;
+  /** The most access that it wants to its databases. It never gets more than its manifest grants. */
+  sql?: "read" | "autocommit" | "write";
   /** Keeps results over 4 KiB. */
   keepResults?: boolean;
   /** Allows `job.step`, `sleep`, `waitFor` and `call`. The handler starts from the top after each of them. */

@@ -2,6 +2,7 @@
 
 use proc_macro2::{Ident, Literal, Span, TokenStream};
 use quote::{quote, quote_spanned};
+use syn::Type;
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 use syn::{Error, Result};
@@ -47,26 +48,27 @@ fn generate_handler(
         ));
     }
 
-    let kind = resolve_kind(settings, signature)?;
-    let declaration = settings.declaration(&kind);
-    let alias = resolve_alias(&kind, settings, signature)?;
+    let HandlerNames { kind, alias, label } = match settings.typed {
+        Some(true) => names_from_job_type(settings, signature)?,
+        _ => names_from_settings(settings, signature)?,
+    };
+    let declaration = settings.declaration();
 
     let HandlerSignature {
         cfgs, vis, name, ..
     } = signature;
     let ctx = hygienic_variable("ctx", Span::call_site());
     let payload = hygienic_variable("payload", Span::call_site());
-    let typed_prologue = match settings.typed {
-        Some(true) => generate_typed_prologue(&kind, signature, &payload)?,
+    let typed_prologue = match (settings.typed, &signature.payload) {
+        (Some(true), Some(job_type)) => generate_typed_prologue(settings, job_type, &payload),
         _ => TokenStream::new(),
     };
     let run_body = generate_run_body(signature, &ctx, &payload);
-    let symbol = format!("the handler of the kind {kind}");
-    let type_doc = format!("The handler of the kind `{kind}`.");
+    let symbol = quote! { ::core::concat!("the handler of the kind ", #label) };
 
     Ok(quote! {
         #(#cfgs)*
-        #[doc = #type_doc]
+        #[doc = "The handler, as the runner and the test host call it."]
         #[allow(non_camel_case_types, dead_code)]
         #vis struct #name {}
 
@@ -117,84 +119,94 @@ fn generate_handler(
     })
 }
 
-/// The kind that the settings name, else the function's name.
-fn resolve_kind(settings: &HandlerSettings, signature: &HandlerSignature) -> Result<String> {
-    if let Some(kind) = &settings.kind {
-        return Ok(kind.clone());
-    }
+/// Constant expressions for a handler's names.
+struct HandlerNames {
+    kind: TokenStream,
+    alias: TokenStream,
+    /// The arguments of `concat!` that name the kind in the exported symbol.
+    label: TokenStream,
+}
 
-    let kind = signature.name.unraw().to_string();
+/// The names of an untyped handler: those in the settings, or else the function's name.
+fn names_from_settings(
+    settings: &HandlerSettings,
+    signature: &HandlerSignature,
+) -> Result<HandlerNames> {
+    let kind = match &settings.kind {
+        Some(kind) => kind.clone(),
+        None => signature.name.unraw().to_string(),
+    };
     check_name(&kind).map_err(|message| {
         Error::new(
             signature.name.span(),
             format!("{message}; say it with kind = \"...\""),
         )
     })?;
-    Ok(kind)
+
+    let alias = match &settings.alias {
+        Some(alias) => {
+            check_alias(&kind, alias, Span::call_site())?;
+            quote! { ::core::option::Option::Some(#alias) }
+        }
+        None => quote! { ::core::option::Option::None },
+    };
+    Ok(HandlerNames {
+        kind: quote! { #kind },
+        alias,
+        label: quote! { #kind },
+    })
 }
 
-/// Generates the handler's `ALIAS`: that of its payload's type if it is typed, and else the one in the settings.
-fn resolve_alias(
-    kind: &str,
+/// The names of a typed handler. A macro can't read them, so only the runner notices a second handler of the kind.
+fn names_from_job_type(
     settings: &HandlerSettings,
     signature: &HandlerSignature,
-) -> Result<TokenStream> {
-    let job_type = signature
-        .payload
-        .as_ref()
-        .filter(|_| settings.typed == Some(true));
-
-    match (job_type, &settings.alias) {
-        (Some(_), Some(_)) => Err(Error::new(
-            Span::call_site(),
-            "a typed handler has the alias of its job: move it to #[job(...)]",
-        )),
-        (Some(job_type), None) => {
-            let kind_bytes = Literal::byte_string(kind.as_bytes());
-            Ok(quote_spanned! {job_type.span()=> {
-                let stored_kind = <#job_type as ::hourhand_sdk::__private::Job>::KIND;
-                match stored_kind.as_bytes() {
-                    #kind_bytes => ::core::option::Option::None,
-                    _ => ::core::option::Option::Some(stored_kind),
-                }
-            }})
-        }
-        (None, Some(alias)) => {
-            check_alias(kind, alias, Span::call_site())?;
-            Ok(quote! { ::core::option::Option::Some(#alias) })
-        }
-        (None, None) => Ok(quote! { ::core::option::Option::None }),
-    }
-}
-
-/// Generates a constant that fails to compile unless the payload is a job of this kind, and the code that reads an
-/// empty payload as a receiver does.
-fn generate_typed_prologue(
-    kind: &str,
-    signature: &HandlerSignature,
-    payload: &Ident,
-) -> Result<TokenStream> {
-    let Some(payload_type) = &signature.payload else {
+) -> Result<HandlerNames> {
+    let Some(job_type) = &signature.payload else {
         return Err(Error::new(
             signature.name.span(),
             "a typed handler needs a payload: add a parameter whose type derives `Job`",
         ));
     };
+    if settings.alias.is_some() {
+        return Err(Error::new(
+            Span::call_site(),
+            "a typed handler has the alias of its job: move it to #[job(...)]",
+        ));
+    }
 
-    let kind_bytes = Literal::byte_string(kind.as_bytes());
-    let message = format!(
-        "expected a job of the kind `{kind}`, but this type has another: name the function after the type's kind, or set kind = \"...\""
-    );
-    Ok(quote_spanned! {payload_type.span()=>
-        const _: () = ::core::assert!(
-            ::core::matches!(<#payload_type as ::hourhand_sdk::__private::Job>::HANDLER_KIND.as_bytes(), #kind_bytes),
-            #message
-        );
-
-        if #payload.is_empty() {
-            #payload = ::hourhand_sdk::__private::empty_as_json::<#payload_type>().to_vec();
-        }
+    let function = signature.name.to_string();
+    Ok(HandlerNames {
+        kind: quote_spanned! {job_type.span()=> <#job_type as ::hourhand_sdk::__private::Job>::HANDLER_KIND },
+        alias: quote_spanned! {job_type.span()=> ::hourhand_sdk::__private::alias_of::<#job_type>() },
+        label: quote! { "of ", ::core::module_path!(), "::", #function },
     })
+}
+
+/// Generates the code that reads an empty payload as a receiver does. If the settings name a kind, a constant fails to
+/// compile unless the payload is a job of that kind.
+fn generate_typed_prologue(
+    settings: &HandlerSettings,
+    job_type: &Type,
+    payload: &Ident,
+) -> TokenStream {
+    let kind_check = settings.kind.as_ref().map(|kind| {
+        let kind_bytes = Literal::byte_string(kind.as_bytes());
+        let message = format!("expected a job of the kind `{kind}`, but this type has another: remove `kind` from #[handler]");
+        quote_spanned! {job_type.span()=>
+            const _: () = ::core::assert!(
+                ::core::matches!(<#job_type as ::hourhand_sdk::__private::Job>::HANDLER_KIND.as_bytes(), #kind_bytes),
+                #message
+            );
+        }
+    });
+
+    quote_spanned! {job_type.span()=>
+        #kind_check
+        if #payload.is_empty() {
+            #payload = ::hourhand_sdk::__private::empty_as_json::<#job_type>().to_vec();
+        }
+    }
 }
 
 /// Generates the body of `Handler::run`, which decodes the payload, calls the function, and

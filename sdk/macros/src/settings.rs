@@ -44,6 +44,7 @@ pub(crate) struct HandlerSettings {
     secrets: Option<Vec<String>>,
     state: Option<bool>,
     enqueue: Option<Vec<String>>,
+    sql: Option<String>,
     cron: Option<String>,
     tz: Option<String>,
 }
@@ -141,6 +142,10 @@ impl HandlerSettings {
                 let value = parse_string_list(input, check_kind_pattern)?;
                 set_once(&mut self.enqueue, key, value)
             }
+            "sql" => {
+                let value = parse_string(input, parse_sql_access)?;
+                set_once(&mut self.sql, key, value)
+            }
             "cron" => {
                 let value = parse_string(input, parse_cron)?;
                 set_once(&mut self.cron, key, value)
@@ -153,7 +158,7 @@ impl HandlerSettings {
                 key.span(),
                 format!(
                     "unknown setting `{other}`: there are kind, alias, timeout, max_attempts, backoff, keep_results, memory, http, env, \
-                     secrets, state, enqueue, steps, typed, cron and tz"
+                     secrets, state, enqueue, sql, steps, typed, cron and tz"
                 ),
             )),
         }
@@ -161,9 +166,8 @@ impl HandlerSettings {
 
     /// The handler's line in the custom section: a JSON object with only the given settings. The SDK adds the alias, which
     /// may come from the payload's type.
-    pub(crate) fn declaration(&self, kind: &str) -> String {
-        // A kind has no character that JSON would escape.
-        let mut line = format!("{{\"kind\":\"{kind}\"");
+    pub(crate) fn declaration(&self) -> String {
+        let mut line = String::new();
         if let Some(ms) = self.timeout_ms {
             _ = write!(line, ",\"timeout_ms\":{ms}");
         }
@@ -209,7 +213,7 @@ impl HandlerSettings {
             _ = write!(line, ",\"state\":{state}");
         }
 
-        for (key, value) in [("cron", &self.cron), ("tz", &self.tz)] {
+        for (key, value) in [("sql", &self.sql), ("cron", &self.cron), ("tz", &self.tz)] {
             if let Some(value) = value {
                 _ = write!(line, ",\"{key}\":\"{value}\"");
             }
@@ -314,6 +318,15 @@ fn parse_string_list(
     match errors {
         Some(errors) => Err(errors),
         None => Ok(literals.iter().map(LitStr::value).collect()),
+    }
+}
+
+fn parse_sql_access(text: &str) -> std::result::Result<String, String> {
+    match text {
+        "read" | "autocommit" | "write" => Ok(text.to_owned()),
+        _ => Err(format!(
+            "expected \"read\", \"autocommit\" or \"write\", got {text:?}"
+        )),
     }
 }
 
@@ -492,7 +505,8 @@ mod tests {
     fn declared(settings: &str) -> std::result::Result<String, String> {
         let settings: HandlerSettings =
             syn::parse_str(settings).map_err(|error: Error| error.to_string())?;
-        Ok(settings.declaration("k").replace(SDK_FEATURES, ""))
+        let line = settings.declaration().replace(SDK_FEATURES, "");
+        Ok(format!("{{\"kind\":\"k\"{line}"))
     }
 
     #[test]

@@ -31,6 +31,8 @@ class Settings(TypedDict, total=False):
     """From 1 to 1000. By default, 5."""
     backoff: str
     """By default "exp(15s, 1h)". Also "exp(15s, 1h, 10%)" with a jitter, "fixed(30s)" or "none"."""
+    sql: str
+    """The most access that it wants to its databases: "read", "autocommit" or "write"."""
     keep_results: bool
     """Keeps results over 4 KiB."""
     steps: bool
@@ -119,6 +121,7 @@ _CHECKS: dict[str, _Check] = {
     "env": _each(_name),
     "secrets": _each(_name),
     "state": _flag,
+    "sql": _matching("read|autocommit|write", '"read", "autocommit" or "write"'),
     "enqueue": _each(_matching(rf"{NAME}\*?|\*", 'a kind, or the beginning of kinds as in "report_*"')),
     "cron": _matching(r"([ -~]*[@(]|every )[ -~]+| *([!-~]+ +){4,7}[!-~]+ *", '"0 2 * * *", "@every 30s" or the like'),
     "tz": _matching("[A-Za-z0-9/_+-]+", 'a time zone such as "Europe/Berlin"'),

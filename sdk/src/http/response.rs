@@ -59,6 +59,7 @@ impl Response {
     }
 
     /// The body.
+    #[doc(alias = "body")]
     pub fn bytes(&self) -> &[u8] {
         &self.body
     }

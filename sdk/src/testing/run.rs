@@ -95,7 +95,11 @@ impl TestRun {
     /// # Panics
     /// If the run did not complete, or its result is not a `T`.
     pub fn result<T: DeserializeOwned>(&self) -> T {
-        expect_json(self.result_bytes(), "result")
+        match self.result_bytes() {
+            // A handler that returns `()` has an empty result.
+            [] => expect_json(b"null", "result"),
+            bytes => expect_json(bytes, "result"),
+        }
     }
 
     /// The state entry under `key` after the run, read as JSON; `None` when there is none.

@@ -256,7 +256,8 @@ fn a_replay_has_typed_values_for_hidden_ones_and_finds_the_manifest_of_a_fix() {
         all
     };
     let still_fails = "failed: error: as its manifest says";
-    try_fix(fix, "handlers/versioned.toml", still_fails);
+    let unchanged = try_fix(fix, "handlers/versioned.toml", still_fails);
+    assert!(!unchanged.contains("DOES differs"), "{unchanged}");
     fs::copy(here.dir.path().join(fix), project.join("other.wasm")).unwrap();
     try_fix(
         "shop/other.wasm",
@@ -272,6 +273,10 @@ fn a_replay_has_typed_values_for_hidden_ones_and_finds_the_manifest_of_a_fix() {
     )
     .unwrap();
     let told = try_fix(fix, "shop/versioned.toml", "failed").replace('\\', "");
+    assert!(
+        told.contains("DOES differs from the recorded attempt"),
+        "{told}"
+    );
     assert!(
         told.contains(r#"{"a":null,"email":"(hidden)","id":(hidden),"other":(hidden)}"#),
         "{told}"

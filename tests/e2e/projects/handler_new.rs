@@ -250,7 +250,7 @@ fn test_case_covers_state_enqueued_jobs_and_http_responses() {
     let answers = r#"{"http": [{"request": {"url": "https://bank.example/*"}, "response": {}}]}"#;
     fs::write(here.dir.path().join("answers.json"), answers).expect("a file");
     let target = Path::new(env!("CARGO_TARGET_TMPDIR"))
-        .join("new-handlers/wasm32-wasip1/release/new_shop.wasm");
+        .join("new-handlers/wasm32-wasip1/hourhand-dev/new_shop.wasm");
     let module = target.to_str().expect("UTF-8");
     let tried = [
         "handler",

@@ -167,7 +167,7 @@ fn the_test_case_of_the_example_shop_passes() {
 
 /// A newcomer in a workspace like that of the manual, with the job type `CloseOrder`.
 fn with_workspace(database_url: &str) -> Newcomer {
-    let job_type = r#"// types/src/lib.rs
+    let job_type = r#"// jobs_types/src/lib.rs
         #[derive(serde::Deserialize, hourhand_jobs::Job)]
         #[job(kind = "app.close_order")]
         pub struct CloseOrder { pub id: i64 }"#;
@@ -181,10 +181,10 @@ fn with_workspace(database_url: &str) -> Newcomer {
         // Other tests build a crate named `jobs` into the same directory.
         "hourhand handler new restock_jobs --member --no-cases --dir jobs",
         "rm jobs/manifests/restock_jobs.toml",
-        "cargo new --lib --vcs none types",
-        "cargo add --package types --path hourhand-sdk/jobs",
-        "cargo add --package types serde@1 --features derive",
-        "cargo add --package restock_jobs --path types",
+        "cargo new --lib --vcs none jobs_types",
+        "cargo add --package jobs_types --path hourhand-sdk/jobs",
+        "cargo add --package jobs_types serde@1 --features derive",
+        "cargo add --package restock_jobs --path jobs_types",
         ". ./hourhand.env",
     ] {
         newcomer.types(line);

@@ -22,8 +22,7 @@ use super::tutorials::saves;
 
 const SECRET: &str = "whsec_MDEyMzQ1Njc4OWFiY2RlZg==";
 
-/// The servers on the pages, for which the test has its own.
-const REDIS_URL: &str = "redis://127.0.0.1:6379";
+/// The server on the pages, for which the test has its own.
 const TEST_DATABASE_URL: &str = "postgres://shop:PASSWORD@127.0.0.1/shop_test";
 
 /// A directory after `hourhand init --lang rust`, and its database.
@@ -163,7 +162,6 @@ fn the_code_of_the_guides_closes_an_order() {
 /// One test, because the two pages share their workspace and its build.
 #[test]
 fn the_workspace_of_the_guides_closes_an_order_and_passes_its_tests() {
-    let redis = RedisServer::start();
     let database = DatabaseKind::Postgres.start();
     database.sql("create table orders (id bigint primary key, state text)");
     database.sql("insert into orders values (7, 'unpaid'), (8, 'paid')");
@@ -176,7 +174,7 @@ fn the_workspace_of_the_guides_closes_an_order_and_passes_its_tests() {
     ));
     reader.types(&format!("export DATABASE_URL={:?}", database.url()));
 
-    follows_the_set_up(&mut reader, &redis.url());
+    follows_the_set_up(&mut reader);
     assert_eq!(
         database.rows("select state from orders order by id"),
         [["closed"], ["paid"]]
@@ -186,14 +184,23 @@ fn the_workspace_of_the_guides_closes_an_order_and_passes_its_tests() {
     follows_the_page_on_testing(&mut reader, &database.url());
 }
 
-fn follows_the_set_up(reader: &mut Newcomer, redis_url: &str) {
+fn follows_the_set_up(reader: &mut Newcomer) {
     for block in blocks("docs/handlers/workspace.md", None) {
-        let code = block.text().replace(REDIS_URL, redis_url);
+        let code = block.text();
         match block.language.as_str() {
-            "rust" | "toml" => saves(reader, &code),
+            "rust" => {
+                let (comment, code) = code.split_once('\n').unwrap();
+                appends(reader, comment.trim_start_matches("// "), code);
+            }
+            // `projects::rust_loop` types into `dev`.
+            _ if code.starts_with("$ hourhand dev") => {}
             _ => reader.follows(&[block]),
         }
     }
+}
+
+fn appends(reader: &mut Newcomer, file: &str, code: &str) {
+    reader.types(&format!("cat >>{file} <<'END'\n{code}\nEND"));
 }
 
 fn follows_the_page_on_testing(reader: &mut Newcomer, database_url: &str) {
@@ -202,9 +209,7 @@ fn follows_the_page_on_testing(reader: &mut Newcomer, database_url: &str) {
     for block in blocks("docs/handlers/testing.md", None) {
         let code = block.text().replace(TEST_DATABASE_URL, database_url);
         match block.language.as_str() {
-            "rust" => {
-                reader.types(&format!("cat >>jobs/src/lib.rs <<'END'\n{code}\nEND"));
-            }
+            "rust" => appends(reader, "jobs/src/lib.rs", &code),
             // This case is for a handler that the workspace doesn't have.
             "toml" if block.heading == "Mock HTTP requests" => {}
             "toml" => saves(reader, &code),
@@ -214,7 +219,12 @@ fn follows_the_page_on_testing(reader: &mut Newcomer, database_url: &str) {
             }
             _ => {
                 let printed = reader.types(&format!("{code} 2>&1"));
-                assert!(printed.contains("1 passed"), "{code}: {printed}");
+                // The sample handler has a case too.
+                let count = if code.starts_with("cargo") { 1 } else { 2 };
+                assert!(
+                    printed.contains(&format!("{count} passed")),
+                    "{code}: {printed}"
+                );
             }
         }
     }
@@ -356,7 +366,7 @@ fn the_crate_resolves_next_to_each_driver() {
             "cargo new --vcs none shop && cd shop && hourhand init --lang rust --client-only",
         );
         user.types("export CARGO_NET_OFFLINE=false");
-        user.types("cargo add --path hourhand-sdk/jobs --features client,receiver");
+        user.types("cargo add --path hourhand-sdk/jobs --features client,tls-from-app,receiver");
         user.types(&format!("cargo add {driver} && cargo generate-lockfile"));
     }
 }

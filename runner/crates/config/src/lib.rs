@@ -109,6 +109,10 @@ pub struct RunnerSettings {
     pub until_idle: bool,
     /// How long finished jobs are kept.
     pub retention: RetentionSettings,
+    /// Whether builds for development get their looser limits. Only `dev` sets it.
+    pub allows_development_builds: bool,
+    /// Whether schedules get their jobs. Only `dev` turns it off.
+    pub fires_schedules: bool,
     /// How many jobs compute at once.
     pub cores: usize,
     /// Memory of all running jobs together, in bytes.
@@ -172,6 +176,8 @@ impl RunnerSettings {
             share: reader.get_or_default("share", parse_percent),
             until_idle: false,
             retention: read_retention(&mut reader),
+            allows_development_builds: false,
+            fires_schedules: true,
             cores: reader.get("cores", parse_cores).unwrap_or(machine.cores),
             memory_bytes_total: reader
                 .get("memory_total", parse_memory_total)

@@ -14,6 +14,8 @@ pub struct LogSettings {
     pub filter: String,
     /// The format of log lines.
     pub format: LogFormat,
+    /// The lowest level of handlers' lines that the log gets.
+    pub handler_level: String,
 }
 
 impl LogSettings {
@@ -29,10 +31,12 @@ impl LogSettings {
         let mut reader = SettingsReader::new(layers);
         let filter = reader.get("log", |text| validate_filter(&normalize_case(text)));
         let format = reader.get("log_format", |text| normalize_case(text).parse());
+        let handler_level = reader.get("handler_log", parse_level);
 
         reader.problems.into_result(Self {
             filter: filter.unwrap_or_else(|| default_level.to_owned()),
             format: format.unwrap_or(default_format),
+            handler_level: handler_level.unwrap_or_else(|| "off".to_owned()),
         })
     }
 }
@@ -70,6 +74,17 @@ impl FromStr for LogFormat {
 
 /// Levels that stand alone.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+
+fn parse_level(text: &str) -> Result<String, String> {
+    let level = text.to_lowercase();
+    if LEVELS.contains(&level.as_str()) {
+        Ok(level)
+    } else {
+        Err(format!(
+            "expected off, error, warn, info, debug or trace, got {text:?}"
+        ))
+    }
+}
 
 /// `text` if it is a level or directives as `tracing` has them (`hourhand=debug,redis=warn`).
 ///

@@ -229,6 +229,8 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
                  hourhand=debug"),
             row("log_format", "FORMAT", "text", ALL_COMMANDS,
                 "Format of log lines: text or json. --json makes it json for `run`, `watch` and `dev`"),
+            row("handler_log", "LEVEL", "off", RUN,
+                "Level from which the log lines of handlers also go to the runner's log (off, error, warn, info, debug, trace)"),
         ],
     },
 ];

@@ -3,6 +3,7 @@
 
 pub mod aliases;
 pub mod backoff;
+pub mod call_stack;
 pub mod clock;
 pub mod cpu_usage;
 pub mod effects;
@@ -29,3 +30,6 @@ macro_rules! error_into_string {
         }
     };
 }
+
+/// The target of the lines that handlers write to the runner's log.
+pub const HANDLER_LOG_TARGET: &str = "handler";

@@ -14,6 +14,7 @@ mod granted;
 pub mod operator;
 mod rollout;
 mod secret;
+mod target;
 #[cfg(test)]
 mod tests;
 mod webhook;
@@ -25,8 +26,8 @@ use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use hourhand_core::words::named;
 use hourhand_sandbox::grants::{
-    DirGrant, EnqueueAllowSettings, HttpAllowSettings, OriginPattern, SecretHeader,
-    SqlAllowSettings, StateAllowSettings,
+    DirGrant, EnqueueAllowSettings, HttpAllowSettings, OriginPattern, SqlAllowSettings,
+    StateAllowSettings,
 };
 use hourhand_sandbox::{ExceededLimitPolicy, MEMORY_BYTES};
 use hourhand_store::Retention;
@@ -45,6 +46,7 @@ pub use effective::{
 pub use fleet::FleetLimitSettings;
 pub use operator::{OperatorLimits, OperatorSettings, RuntimeOperatorSettings};
 pub use rollout::RecordingMode;
+pub use target::RequestedTarget;
 pub use webhook::WebhookSettings;
 
 /// The largest manifest, in bytes.
@@ -145,6 +147,8 @@ pub struct RetryOverrides {
 pub struct ManifestGrants {
     /// Targets and limits of HTTP requests.
     pub http: HttpAllowSettings,
+    /// The variables of the runner that hold the URLs of further targets. The handler gets these variables too.
+    pub http_variables: Vec<String>,
     /// Environment variables.
     pub env: Vec<RequestedEnvVar>,
     /// Secrets of the operator.
@@ -185,6 +189,17 @@ impl Manifest {
     }
 }
 
+/// A header into which the runner puts a secret.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RequestedHeader {
+    /// The server that gets it.
+    pub to: RequestedTarget,
+    /// Its name, in lower case.
+    pub header: String,
+    /// Its value, with `{}` for the secret.
+    pub format: String,
+}
+
 /// A secret that the manifest requests.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RequestedSecret {
@@ -193,7 +208,7 @@ pub struct RequestedSecret {
     /// Whether the guest may read it.
     pub readable: bool,
     /// Headers in which the runner sends it.
-    pub injections: Vec<SecretHeader>,
+    pub injections: Vec<RequestedHeader>,
     /// Targets to which the runner presents it as a client certificate.
     pub certificate_targets: Vec<OriginPattern>,
     /// The location of the key (file and line), for messages.

@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod bindings;
+mod call_stack;
 pub(crate) mod checkpoint;
 pub(crate) mod classify;
 pub(crate) mod command;

@@ -4,6 +4,8 @@
 //! HTTP responses, rows, and the state that was read. A [`JournalRecorder`] records these and replays them to a later run. A replay has
 //! no side effects: its requests and statements are answered from the journal, and its jobs and state are never committed.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use hourhand_core::aliases::KindAliases;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
@@ -71,6 +73,9 @@ pub struct Journal {
     pub memory_bytes: u64,
     /// Descriptions of the data that was omitted from the journal.
     pub left_out: Vec<String>,
+    /// A hash of each of the handler's environment variables, by name. Version 0.6 recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    variables: Option<BTreeMap<String, String>>,
     #[serde(skip)]
     size: usize,
 }
@@ -130,6 +135,17 @@ pub struct RecordedInputs {
 }
 
 impl Journal {
+    /// The environment variables that have another value in this replay, or that only one of the two attempts has.
+    pub fn changed_variables<'a>(&'a self, replay: &'a Self) -> BTreeSet<&'a str> {
+        let (Some(recorded), Some(replayed)) = (&self.variables, &replay.variables) else {
+            return BTreeSet::new();
+        };
+
+        let names = recorded.keys().chain(replayed.keys());
+        let changed = names.filter(|name| recorded.get(*name) != replayed.get(*name));
+        changed.map(String::as_str).collect()
+    }
+
     /// Reads a stored journal.
     ///
     /// # Errors

@@ -35,7 +35,7 @@ use self::module::cache::CodeCache;
 use self::module::load::{HandlerEntryPoint, ModuleLoader};
 
 pub use attempt::exceeded_limit::ExceededLimitPolicy;
-pub use attempt::log::JobLog;
+pub use attempt::log::{ForwardedAttempt, JobLog};
 pub use attempt::run::{GuestJob, SandboxAttemptReport};
 pub use attempt::script::StatementPrepareFailure;
 pub use attempt::stop::{AttemptStopReason, StopSignal};
@@ -58,6 +58,7 @@ pub use limits::kernel::has_pagemap_scan;
 pub use module::check::INTERFACE_VERSION;
 pub use module::compile::set_compiler_binary;
 pub use module::compile_process::{COMMAND as COMPILE_COMMAND, run_compile_process};
+pub use module::development::{is_development_build, mark_development_build};
 pub use module::format::HandlerFileFormat;
 pub use module::handler_metadata::{BuildTimeEnvRead, HandlerMetadata, RequestedGrants};
 pub use module::hash::sha256_of;
@@ -87,6 +88,9 @@ const MEMORY_BYTES_DEFAULT: u64 = 128 << 20;
 /// Settings of a sandbox.
 #[derive(Debug, Clone)]
 pub struct SandboxConfig {
+    /// Whether a module that is [marked](mark_development_build) gets more time, memory and stack, and files and lines in
+    /// its call stacks. Only for a developer's own machine.
+    pub allows_development_builds: bool,
     /// Jobs that run at once. The pool of instances is made for as many.
     pub concurrency: u32,
     /// How many guests compute at once.
@@ -141,6 +145,7 @@ impl Default for JobLimits {
 impl Default for SandboxConfig {
     fn default() -> Self {
         Self {
+            allows_development_builds: false,
             concurrency: 128,
             cores: std::thread::available_parallelism().map_or(2, usize::from),
             memory_bytes_max: MEMORY_BYTES_DEFAULT,
@@ -184,8 +189,14 @@ impl Sandbox {
     ///
     /// # Errors
     /// [`SandboxSetupError`] when a setting is out of range or the machine lacks a resource.
-    pub fn new(config: SandboxConfig) -> Result<Arc<Self>, SandboxSetupError> {
+    pub fn new(mut config: SandboxConfig) -> Result<Arc<Self>, SandboxSetupError> {
         check_memory_settings(&config)?;
+        if config.allows_development_builds {
+            let with_extra = config.memory_bytes_max + module::development::EXTRA_MEMORY_BYTES_MAX;
+            config.memory_bytes_max = with_extra.min(4 << 30);
+            config.memory_bytes_total = config.memory_bytes_total.max(config.memory_bytes_max);
+        }
+
         let (engine, settings) = engine::build(&config)?;
         let is_pooled = settings.allocation != WasmInstancePoolingMode::OnDemand;
 

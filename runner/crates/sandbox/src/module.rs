@@ -6,6 +6,7 @@ pub(crate) mod code;
 pub(crate) mod code_store;
 pub(crate) mod compile;
 pub(crate) mod compile_process;
+pub(crate) mod development;
 pub(crate) mod file_type;
 pub(crate) mod format;
 pub(crate) mod handler_metadata;

@@ -7,6 +7,7 @@ use std::fmt;
 use std::io::{IsTerminal, Write};
 
 use hourhand_config::log::{LogFormat, LogSettings, filter_directives};
+use hourhand_core::HANDLER_LOG_TARGET;
 use hourhand_core::clock;
 use hourhand_util::terminal::{escaped, escaped_json};
 use hourhand_util::units;
@@ -55,8 +56,13 @@ fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
     } else {
         writer
     };
+    let directives = format!(
+        "{},{HANDLER_LOG_TARGET}={}",
+        filter_directives(&settings.filter),
+        settings.handler_level
+    );
     let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(filter_directives(&settings.filter)))
+        .with_env_filter(EnvFilter::new(directives))
         .with_writer(writer)
         .with_timer(LogTimestampFormatter);
 

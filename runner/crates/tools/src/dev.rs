@@ -35,6 +35,7 @@ use hourhand_web::api::ServerCertificate;
 use super::dev::args::DevArgs;
 use crate::{SHORT_HASH_DIGITS, workspace_root};
 use builder::LastOutputTime;
+use hourhand_commands::local::cargo::BuildPurpose;
 use install::{DevHandlersDirectory, lock_session_dir};
 use screen::{DevEventPrinter, DevSessionEvent, HandlerLoadStatus, StartedAttempt};
 
@@ -103,6 +104,11 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
     let drains_outboxes = outbox_policy != WhenToDrainOutboxTables::Never;
     print_usage_hints(&projects, &settings, drains_outboxes);
 
+    let purpose = BuildPurpose::from_flag(args.release);
+    settings.allows_development_builds =
+        purpose == BuildPurpose::Development && projects.iter().any(HandlerProject::is_rust);
+    settings.fires_schedules = !args.no_schedules;
+
     // Alerts and the usual port are for unattended runners.
     settings.alerts.after = None;
     settings.http.address = settings.http.address.map(|_| ANY_PORT);
@@ -146,6 +152,7 @@ pub fn run(context: &mut CommandContext, args: &DevArgs) -> Result<ExitCode, Act
         move || {
             builder::run_build_loop(
                 projects,
+                purpose,
                 application_handlers,
                 install_dir,
                 &canceller,
@@ -251,15 +258,12 @@ fn print_usage_hints(
 
     let databases = settings.operator.databases.values();
     for database in databases.filter(|database| database.outbox.is_some()) {
-        let verb = if drains_outboxes {
-            "draining"
+        let table = format!("the outbox table of the database {}", database.name);
+        print_note(&if drains_outboxes {
+            format!("draining {table}, unless another store owns it")
         } else {
-            "without --take-outbox, dev doesn't drain"
-        };
-        print_note(&format!(
-            "{verb} the outbox table of the database {}",
-            database.name
-        ));
+            format!("without --take-outbox, dev doesn't drain {table}")
+        });
     }
 
     print_note("to enqueue a job, type KIND PAYLOAD here, or in another terminal:");

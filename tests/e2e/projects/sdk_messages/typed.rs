@@ -7,13 +7,13 @@ use hourhand_sdk::prelude::*;
 #[job(kind = "order.close")]
 struct CloseOrder<'a>(&'a str);
 
-#[handler(kind = "order.close", typed)]
+#[handler(typed)]
 fn right(_: CloseOrder<'_>) {}
 
 #[handler]
 fn unchecked(_: CloseOrder) {}
 
-#[handler(typed)]
+#[handler(typed, kind = "order_close")]
 fn order_close(_: CloseOrder) {} //~ expected a job of the kind `order_close`
 
 #[handler(typed = true)]

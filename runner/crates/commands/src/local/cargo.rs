@@ -1,5 +1,7 @@
 //! A user's Cargo workspace, as `cargo metadata` describes it: which crates are handlers, and how to build them.
 
+mod build;
+mod failure;
 mod manifests;
 mod package;
 
@@ -10,9 +12,10 @@ use std::process::{Command, Stdio};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+pub use self::build::BuildPurpose;
 pub use self::package::{CargoDependency, CargoPackage};
 
-/// The profile of handlers in a workspace that has one. Otherwise they are built with `release`.
+/// The profile of handlers in an application's workspace. A project of nothing but handlers may use `release`.
 pub const HANDLER_PROFILE: &str = "hourhand";
 
 /// A workspace, or a package that is in none.
@@ -75,6 +78,12 @@ impl CargoWorkspace {
         Some(if below.is_empty() { others } else { below })
     }
 
+    /// The members that a build of the handlers begins with.
+    pub(super) fn built_crates(&self) -> Vec<&CargoPackage> {
+        self.handler_crates()
+            .unwrap_or_else(|| self.default_members().collect())
+    }
+
     fn default_members(&self) -> impl Iterator<Item = &CargoPackage> {
         self.packages
             .iter()
@@ -94,22 +103,47 @@ impl CargoWorkspace {
     /// The files and directories whose changes need another build. In an application, that excludes its own code.
     pub fn sources(&self) -> BTreeSet<PathBuf> {
         let mut sources = BTreeSet::new();
-        let built = self.handler_crates();
-        for package in built
-            .clone()
-            .unwrap_or_else(|| self.default_members().collect())
-        {
+        for package in self.built_crates() {
             self.add_with_path_dependencies(package.dir(), &mut sources);
         }
         for dir in self.patch_dirs() {
             self.add_with_path_dependencies(&dir, &mut sources);
         }
 
-        if built.is_none() {
+        if self.handler_crates().is_none() {
             sources.insert(self.dir.clone());
         }
         sources.extend(["Cargo.toml", "Cargo.lock", ".cargo"].map(|name| self.root.join(name)));
+
+        let mut included = self.files_of_earlier_builds();
+        included.retain(|file| {
+            !file.starts_with(&self.target_directory)
+                && !sources.iter().any(|dir| file.starts_with(dir))
+        });
+        sources.extend(included);
         sources
+    }
+
+    /// The files that cargo lists beside each module. Only there it names those that the code includes from anywhere.
+    fn files_of_earlier_builds(&self) -> Vec<PathBuf> {
+        let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let profile_dirs = entries(&self.target_directory.join(build::TARGET));
+        let lists = profile_dirs
+            .flat_map(|dir| entries(&dir.path()))
+            .map(|entry| entry.path())
+            .filter(|file| file.extension() == Some("d".as_ref()));
+
+        let mut files = Vec::new();
+        for text in lists.flat_map(std::fs::read_to_string) {
+            // Make's syntax: `MODULE: FILE FILE`, where a backslash escapes a space.
+            let text = text.replace("\\ ", "\0");
+            let paths = text
+                .split_whitespace()
+                .skip(1)
+                .map(|path| path.replace('\0', " "));
+            files.extend(paths.flat_map(|path| self.root.join(path).canonicalize()));
+        }
+        files
     }
 
     fn add_with_path_dependencies(&self, dir: &Path, dirs: &mut BTreeSet<PathBuf>) {
@@ -157,24 +191,6 @@ impl CargoWorkspace {
         let manifest: toml::Table = toml::from_str(&text).ok()?;
         manifest.get(name)?.as_table().cloned()
     }
-}
-
-/// The command that builds for WebAssembly. Without further flags, it builds the default members.
-pub(super) fn build_command(workspace: Option<&CargoWorkspace>) -> Command {
-    let mut command = cargo();
-    command.args(["build", "--target", "wasm32-wasip1"]);
-
-    let profiles = workspace.and_then(|workspace| workspace.root_table("profile"));
-    if profiles.is_some_and(|profiles| profiles.contains_key(HANDLER_PROFILE)) {
-        command.args(["--profile", HANDLER_PROFILE]);
-        // These are meant for the application, and would replace the stack size in .cargo/config.toml.
-        command
-            .env_remove("RUSTFLAGS")
-            .env_remove("CARGO_ENCODED_RUSTFLAGS");
-    } else {
-        command.arg("--release");
-    }
-    command
 }
 
 /// Runs a subcommand that prints JSON.

@@ -14,9 +14,8 @@ use hourhand_handlers::{
     Handler, HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlersSnapshot,
     is_webhook, manifest_beside, served_stem,
 };
-use hourhand_sandbox::{
-    BACKGROUND_MEMORY_DIVISOR, HandlerFileFormat, HttpProxy, Sandbox, SandboxConfig,
-};
+use hourhand_sandbox::is_development_build;
+use hourhand_sandbox::{BACKGROUND_MEMORY_DIVISOR, HandlerFileFormat, Sandbox, SandboxConfig};
 use tempfile::TempDir;
 
 use super::TrialInputError;
@@ -156,7 +155,15 @@ impl LoadedHandlers {
             operator: Arc::new(operator),
             ..HandlerRegistryConfig::new(dir.path().to_owned())
         };
-        let (registry, sandbox) = start_registry(config, cache_dir, settings, proxy).await?;
+        let has_mark = |artifact: &ModuleAndManifestPaths| {
+            std::fs::read(&artifact.module).is_ok_and(|bytes| is_development_build(&bytes))
+        };
+        let sandbox_config = SandboxConfig {
+            allows_development_builds: artifacts.iter().any(has_mark),
+            proxy,
+            ..single_job_config(cache_dir, settings)
+        };
+        let (registry, sandbox) = start_registry(config, sandbox_config).await?;
 
         let snapshot = registry.snapshot();
         let errors = load_errors(&snapshot, &sources);
@@ -273,11 +280,9 @@ fn load_errors(snapshot: &HandlersSnapshot, sources: &BTreeMap<PathBuf, &PathBuf
 /// When the sandbox cannot start, or the directory cannot be read.
 pub async fn start_registry(
     config: HandlerRegistryConfig,
-    cache_dir: Option<PathBuf>,
-    settings: &OperatorSettings,
-    proxy: Option<HttpProxy>,
+    sandbox_config: SandboxConfig,
 ) -> Result<(HandlerRegistry, Arc<Sandbox>), ActionError> {
-    let sandbox = single_job_sandbox(cache_dir, settings, proxy)?;
+    let sandbox = start_sandbox(sandbox_config)?;
     let registry = HandlerRegistry::start(config, Arc::clone(&sandbox));
     let registry = registry.map_err(|error| ActionError::failed(error.to_string()))?;
     registry.wait_for_startup().await;
@@ -291,23 +296,29 @@ pub async fn start_registry(
 pub fn single_job_sandbox(
     cache_dir: Option<PathBuf>,
     settings: &OperatorSettings,
-    proxy: Option<HttpProxy>,
 ) -> Result<Arc<Sandbox>, ActionError> {
+    start_sandbox(single_job_config(cache_dir, settings))
+}
+
+fn start_sandbox(config: SandboxConfig) -> Result<Arc<Sandbox>, ActionError> {
+    Sandbox::new(config).map_err(|error| ActionError::failed(error.to_string()))
+}
+
+/// The settings of a sandbox that runs one job at a time.
+pub fn single_job_config(cache_dir: Option<PathBuf>, settings: &OperatorSettings) -> SandboxConfig {
     let memory_bytes_max = setup::memory_bytes_max(settings);
     // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
     let memory_bytes_total = SandboxConfig::default()
         .memory_bytes_total
         .max(BACKGROUND_MEMORY_DIVISOR * memory_bytes_max);
 
-    let sandbox = SandboxConfig {
+    SandboxConfig {
         concurrency: 1,
         memory_bytes_max,
         memory_bytes_total,
         cache_dir,
-        proxy,
         ..SandboxConfig::default()
-    };
-    Sandbox::new(sandbox).map_err(|error| ActionError::failed(error.to_string()))
+    }
 }
 
 /// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use hourhand_admin::operate::exit::ActionError;
 
+use super::cargo::BuildPurpose;
 use super::cargo::CargoWorkspace;
 use super::load::ModuleAndManifestPaths;
 use super::project::{BuildCanceller, BuildError, HandlerProject, PROJECT_DESCRIPTION};
@@ -12,7 +13,10 @@ use super::project::{BuildCanceller, BuildError, HandlerProject, PROJECT_DESCRIP
 ///
 /// # Errors
 /// When a directory is no project, or its build fails.
-pub fn build_or_find(path: &Path) -> Result<Vec<ModuleAndManifestPaths>, ActionError> {
+pub fn build_or_find(
+    path: &Path,
+    purpose: BuildPurpose,
+) -> Result<Vec<ModuleAndManifestPaths>, ActionError> {
     if !path.is_dir() {
         return with_its_manifests(path);
     }
@@ -24,14 +28,15 @@ pub fn build_or_find(path: &Path) -> Result<Vec<ModuleAndManifestPaths>, ActionE
         )));
     };
     project
-        .build(&BuildCanceller::default())
+        .build(purpose, &BuildCanceller::default())
         .map_err(|error| match error {
             BuildError::NoTool { .. } | BuildError::NoModule(_) | BuildError::Manifests(_) => {
                 ActionError::usage(error.to_string())
             }
-            BuildError::Failed { .. } | BuildError::NotInstalled(_) | BuildError::Stopped => {
-                ActionError::failed(error.to_string())
-            }
+            BuildError::Failed { .. }
+            | BuildError::Cargo(_)
+            | BuildError::NotInstalled(_)
+            | BuildError::Stopped => ActionError::failed(error.to_string()),
         })
 }
 

@@ -3,8 +3,6 @@
 //! A project is a Rust crate or workspace (`Cargo.toml`), an npm project (`package.json` with `scripts.build`), or has
 //! a script `build.sh`. A directory with `.sql` handlers or webhooks is a project that needs no build.
 
-use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
@@ -15,9 +13,11 @@ use serde_json::Value;
 
 pub use self::stop::BuildCanceller;
 use self::stop::wait_and_reap;
-use super::cargo::{self, CargoPackage, CargoWorkspace};
+use super::cargo::BuildPurpose;
+use super::cargo::CargoWorkspace;
 use super::load::ModuleAndManifestPaths;
 
+mod rust;
 mod stop;
 
 /// Directories in which npm projects and scripts leave their modules.
@@ -72,7 +72,10 @@ pub enum BuildError {
     /// The build made no module.
     #[error("{0}")]
     NoModule(String),
-    /// The manifests of a crate don't fit its module.
+    /// Cargo failed for a reason outside the user's code, or its output can't be used.
+    #[error("{0}")]
+    Cargo(String),
+    /// The manifests of a crate are invalid, or don't fit its module.
     #[error("{0}")]
     Manifests(String),
     /// The build was stopped.
@@ -100,6 +103,11 @@ impl HandlerProject {
         })
     }
 
+    /// Whether cargo builds it.
+    pub fn is_rust(&self) -> bool {
+        self.tool == BuildTool::Cargo
+    }
+
     /// Whether all its handlers are webhooks.
     pub fn is_webhook(&self) -> bool {
         self.tool == BuildTool::Copy
@@ -108,7 +116,7 @@ impl HandlerProject {
                 .all(|artifact| artifact.module.extension() == Some("toml".as_ref()))
     }
 
-    /// Its workspace, if it is in Rust. If cargo can't read that, the build prints why.
+    /// Its workspace, if it is in Rust. If cargo can't read that, the build reports why.
     pub fn cargo_workspace(&self) -> Option<CargoWorkspace> {
         match self.tool {
             BuildTool::Cargo => CargoWorkspace::read(&self.dir).ok(),
@@ -141,10 +149,11 @@ impl HandlerProject {
     /// [`BuildError`].
     pub fn build(
         &self,
+        purpose: BuildPurpose,
         canceller: &BuildCanceller,
     ) -> Result<Vec<ModuleAndManifestPaths>, BuildError> {
         let artifacts = match self.tool {
-            BuildTool::Cargo => self.build_with_cargo(canceller)?,
+            BuildTool::Cargo => self.build_with_cargo(purpose, canceller)?,
             BuildTool::Npm => self.build_with_script(
                 canceller,
                 Command::new("npm").args(["run", "--silent", "build"]),
@@ -180,69 +189,6 @@ impl HandlerProject {
                 )
             }
         }
-    }
-
-    fn build_with_cargo(
-        &self,
-        canceller: &BuildCanceller,
-    ) -> Result<Vec<ModuleAndManifestPaths>, BuildError> {
-        let workspace = self.cargo_workspace();
-        if let Some(workspace) = &workspace
-            && let Some(crates) = workspace.handler_crates()
-        {
-            return self.build_crates(canceller, workspace, &crates);
-        }
-
-        let command = cargo::build_command(workspace.as_ref());
-        self.run_cargo(canceller, command, &self.dir)
-    }
-
-    /// Builds each crate by itself. Otherwise cargo unifies their features, and a module depends on what is built with it.
-    fn build_crates(
-        &self,
-        canceller: &BuildCanceller,
-        workspace: &CargoWorkspace,
-        crates: &[&CargoPackage],
-    ) -> Result<Vec<ModuleAndManifestPaths>, BuildError> {
-        let mut artifacts = Vec::new();
-        for package in crates {
-            let mut command = cargo::build_command(Some(workspace));
-            command.args(package.build_flags());
-
-            let built = self.run_cargo(canceller, command, package.dir())?;
-            for own in built.iter().filter(|built| package.builds(&built.module)) {
-                let paired = package.with_manifests(&own.module);
-                artifacts.extend(paired.map_err(BuildError::Manifests)?);
-            }
-        }
-        Ok(artifacts)
-    }
-
-    /// Runs a build, and returns the modules of the crates in or below `dir`.
-    fn run_cargo(
-        &self,
-        canceller: &BuildCanceller,
-        mut command: Command,
-        dir: &Path,
-    ) -> Result<Vec<ModuleAndManifestPaths>, BuildError> {
-        command
-            .arg("--message-format=json-render-diagnostics")
-            .stdout(Stdio::piped());
-
-        let mut found = BTreeSet::new();
-        let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-        self.run_tool(canceller, &mut command, |child| {
-            let Some(stdout) = child.stdout.take() else {
-                return;
-            };
-            // Other lines are output of build scripts.
-            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if let Ok(message) = serde_json::from_str::<Value>(&line) {
-                    found.extend(modules_in_cargo_message(&message, &dir));
-                }
-            }
-        })?;
-        Ok(found.into_iter().collect())
     }
 
     fn build_with_script(
@@ -311,40 +257,6 @@ fn has_npm_build(dir: &Path) -> bool {
     package.is_some_and(|package| package["scripts"]["build"].is_string())
 }
 
-/// The modules in a message of cargo, if it is about a handler below `dir`.
-fn modules_in_cargo_message(message: &Value, dir: &Path) -> Vec<ModuleAndManifestPaths> {
-    let strings = |value: &Value| -> Vec<String> {
-        value
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|v| v.as_str().map(str::to_owned))
-            .collect()
-    };
-
-    let kinds = strings(&message["target"]["kind"]);
-    let is_handler = kinds.iter().any(|kind| kind == "cdylib" || kind == "bin");
-    let manifest = Path::new(message["manifest_path"].as_str().unwrap_or_default());
-    let manifest_dir = manifest.parent().unwrap_or(dir);
-    let is_in_project = manifest_dir
-        .canonicalize()
-        .is_ok_and(|found| found.starts_with(dir));
-    if message["reason"] != "compiler-artifact" || !is_handler || !is_in_project {
-        return Vec::new();
-    }
-
-    let files = strings(&message["filenames"])
-        .into_iter()
-        .map(PathBuf::from);
-    let modules = files.filter(|file| {
-        file.extension()
-            .is_some_and(|extension| extension == "wasm")
-    });
-    modules
-        .map(|module| ModuleAndManifestPaths::with_manifest_in(module, manifest_dir))
-        .collect()
-}
-
 /// The `.sql` files in `dir` that have a manifest, and the webhooks. Other files, such as a schema, are no handlers.
 fn native_handlers_in(dir: &Path) -> Vec<ModuleAndManifestPaths> {
     let scripts = modules_in(HandlerFileFormat::Sql, dir, dir)
@@ -381,8 +293,6 @@ fn modules_in(
 mod tests {
     use std::fs;
 
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -403,42 +313,6 @@ mod tests {
     }
 
     #[test]
-    fn only_modules_of_handlers_below_the_folder_are_taken() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let dir = dir.path().canonicalize().expect("a path");
-        fs::write(dir.join("greet.toml"), "").expect("a manifest");
-        let message = |kind: &str, manifest: &Path| {
-            json!({
-                "reason": "compiler-artifact", "manifest_path": manifest, "target": {"kind": [kind]},
-                "filenames": ["/t/greet.wasm", "/t/greet.d"]
-            })
-        };
-        let ours = dir.join("Cargo.toml");
-        let artifact = ModuleAndManifestPaths {
-            name: "greet".to_owned(),
-            module: "/t/greet.wasm".into(),
-            manifest: Some(dir.join("greet.toml")),
-        };
-        assert_eq!(
-            modules_in_cargo_message(&message("cdylib", &ours), &dir),
-            std::slice::from_ref(&artifact)
-        );
-        assert_eq!(
-            modules_in_cargo_message(&message("bin", &ours), &dir),
-            [artifact]
-        );
-        assert_eq!(modules_in_cargo_message(&message("rlib", &ours), &dir), []);
-        assert_eq!(
-            modules_in_cargo_message(&message("cdylib", Path::new("/elsewhere/Cargo.toml")), &dir),
-            []
-        );
-        assert_eq!(
-            modules_in_cargo_message(&json!({"reason": "build-finished"}), &dir),
-            []
-        );
-    }
-
-    #[test]
     fn stopping_a_build_kills_its_child_processes() {
         let dir = tempfile::tempdir().expect("a folder");
         fs::write(
@@ -450,7 +324,7 @@ mod tests {
         let canceller = BuildCanceller::default();
         let building = {
             let canceller = canceller.clone();
-            std::thread::spawn(move || project.build(&canceller))
+            std::thread::spawn(move || project.build(BuildPurpose::Release, &canceller))
         };
         let child: i32 = loop {
             let text = fs::read_to_string(dir.path().join("child")).unwrap_or_default();
@@ -469,7 +343,7 @@ mod tests {
         }
         let again = HandlerProject::find(dir.path())
             .expect("a project")
-            .build(&canceller);
+            .build(BuildPurpose::Release, &canceller);
         assert!(matches!(again, Err(BuildError::Stopped)), "{again:?}");
     }
 }

@@ -1,6 +1,7 @@
 //! The outcome of a trial as text and as JSON.
 
 use hourhand_admin::json::job_out::micros_to_millis;
+use hourhand_core::call_stack;
 use hourhand_core::effects::JobProgress;
 use hourhand_core::job::{DueTime, NewJob, OnConflict};
 use hourhand_core::outcome::{Outcome, RESULT_KEPT_BYTES};
@@ -12,6 +13,7 @@ use super::trial::{LabelledWorkflowStep, LocalTrialResult};
 use super::{content, format_exact_duration, state, truncate_line};
 use crate::print::output::{StdoutPrinter, escape_line};
 use crate::print::show::describe_cpu_usage;
+use crate::print::show::stack_fields;
 
 /// Maximum number of characters of a payload, a statement, a result or a value on a line.
 const CHARS_SHOWN_MAX: usize = 400;
@@ -31,10 +33,13 @@ pub fn describe_outcome(outcome: &Outcome) -> String {
             format!(
                 "{word} in {}: {reason}: {}",
                 format_exact_duration(*delay_ms),
-                escape_line(message)
+                escape_line(call_stack::strip(message))
             )
         }
-        Outcome::Dead { reason, message } => format!("{word}: {reason}: {}", escape_line(message)),
+        Outcome::Dead { reason, message } => format!(
+            "{word}: {reason}: {}",
+            escape_line(call_stack::strip(message))
+        ),
         Outcome::EventCompleted { .. } => "completed".to_owned(),
         Outcome::Snoozed { delay_ms } | Outcome::Step { delay_ms } => {
             format!("snoozed for {}", format_exact_duration(*delay_ms))
@@ -44,6 +49,11 @@ pub fn describe_outcome(outcome: &Outcome) -> String {
         } => format!("{word}: {}", escape_line(message)),
         Outcome::Released { message: None } => word.to_owned(),
     }
+}
+
+/// The call stack of a failure, one call on each line.
+pub fn outcome_stack_fields(outcome: &Outcome) -> Vec<(&'static str, String)> {
+    stack_fields(reason_and_delay(outcome).message.unwrap_or_default())
 }
 
 /// The details that an outcome may have.
@@ -102,8 +112,9 @@ pub fn format_memory(trial: &LocalTrialResult) -> String {
 /// Writes the trial as text.
 pub fn print_trial(out: &mut StdoutPrinter, trial: &LocalTrialResult) {
     let handler = &trial.handler;
-    let mut lines = vec![
-        ("outcome", describe_outcome(&trial.outcome)),
+    let mut lines = vec![("outcome", describe_outcome(&trial.outcome))];
+    lines.extend(outcome_stack_fields(&trial.outcome));
+    lines.extend([
         ("time", format_time(trial)),
         ("cpu", describe_cpu_usage(trial.cpu)),
         ("memory", format_memory(trial)),
@@ -117,7 +128,7 @@ pub fn print_trial(out: &mut StdoutPrinter, trial: &LocalTrialResult) {
             ),
         ),
         ("handler", format!("{} {}", handler.kind, handler.hash)),
-    ];
+    ]);
 
     if let Some(progress) = trial.progress.last() {
         lines.push(("progress", describe_progress(progress)));

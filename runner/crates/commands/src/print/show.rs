@@ -4,6 +4,7 @@ use hourhand_admin::json::job_out::{duration_us, finished_us, micros_to_millis};
 use hourhand_admin::json::step_out::WorkflowStepOut;
 use hourhand_admin::json::waits_out::WaitReasonOut;
 use hourhand_admin::operate::steps::retry_or_reschedule_advice;
+use hourhand_core::call_stack;
 use hourhand_core::cpu_usage::CpuUsage;
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{ConcurrencyKey, JobState, JobView, Mark};
@@ -31,7 +32,7 @@ pub(crate) fn add_job_row(table: &mut TextTable, view: &JobView) {
         rfc3339(view.due_ms),
         view.error
             .as_ref()
-            .map(|e| format!("{}: {}", e.reason, e.message))
+            .map(|e| format!("{}: {}", e.reason, call_stack::strip(&e.message)))
             .unwrap_or_default(),
     ]);
 }
@@ -50,7 +51,11 @@ pub(crate) fn outcome_line(view: &JobView) -> String {
     }
 
     if let Some(error) = &view.error {
-        line += &format!(": {}: {}", error.reason, escape_line(&error.message));
+        line += &format!(
+            ": {}: {}",
+            error.reason,
+            escape_line(call_stack::strip(&error.message))
+        );
     }
     line + &format!(" (attempt {} of {})", view.attempt, view.max_attempts)
 }
@@ -157,6 +162,14 @@ fn timing_fields(view: &JobView, waits: &[WaitReasonOut], now_ms: u64) -> JobDet
     fields
 }
 
+/// The call stack in a failure's message, one call on each line.
+pub fn stack_fields(message: &str) -> Vec<(&'static str, String)> {
+    let labels = std::iter::once("stack").chain(std::iter::repeat(""));
+    labels
+        .zip(call_stack::calls(message).map(escape_line))
+        .collect()
+}
+
 /// Where the job ran, with its error, warnings and progress.
 fn attempt_fields(view: &JobView, steps: &[WorkflowStepOut]) -> JobDetailFields {
     let mut fields = Vec::new();
@@ -172,7 +185,7 @@ fn attempt_fields(view: &JobView, steps: &[WorkflowStepOut]) -> JobDetailFields 
 
     if let Some(error) = &view.error {
         let at = rfc3339(error.at_us / 1_000);
-        let message = escape_line(&error.message);
+        let message = escape_line(call_stack::strip(&error.message));
         fields.push((
             "error",
             format!(
@@ -180,6 +193,7 @@ fn attempt_fields(view: &JobView, steps: &[WorkflowStepOut]) -> JobDetailFields 
                 error.reason, error.attempt
             ),
         ));
+        fields.extend(stack_fields(&error.message));
     }
     if let count @ 1.. = view.warnings() {
         fields.push(("warnings", format!("{count}: see `hourhand job logs`")));
@@ -273,14 +287,17 @@ fn print_history(out: &mut StdoutPrinter, view: &JobView) {
 
     let mut table = TextTable::new(&["at", "event", "attempt", "runner", "handler", "why"]);
     for event in &view.history {
-        let details = match (event.reason, &event.message) {
+        let details = match (
+            event.reason,
+            event.message.as_deref().map(call_stack::strip),
+        ) {
             (Some(reason), Some(message)) => format!("{reason}: {message}"),
             (Some(reason), None) => reason.to_string(),
             (None, None) => match event.cpu {
                 Some(usage) => format!("cpu {}", describe_cpu_usage(usage)),
                 None => String::new(),
             },
-            (None, Some(message)) => message.clone(),
+            (None, Some(message)) => message.to_owned(),
         };
         table.add_row([
             rfc3339(event.at_us / 1_000),

@@ -4,8 +4,8 @@ use clap::Subcommand;
 use hourhand_admin::json::stats_out::{RunnerOut, runners_out};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::queues::read_counts_and_runners;
-use hourhand_core::names::Name;
 use hourhand_fleet::differences::VersionDifference;
+use hourhand_handlers::patterns;
 use hourhand_store::QueueSelection;
 
 use crate::context::CommandContext;
@@ -58,7 +58,7 @@ pub(crate) fn print_runner_table(
             Some(share) => format!("{state}, {share} %"),
             None => state.to_owned(),
         };
-        let kinds: Vec<&str> = runner.kinds.iter().map(Name::as_str).collect();
+        let kinds: Vec<String> = runner.kinds.iter().map(patterns::format).collect();
         let release = runner
             .release
             .map(|number| format!(", release {number}"))

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use hourhand_core::call_stack;
 use hourhand_core::job::Mark;
 use hourhand_core::outcome::SandboxOutcome;
 use hourhand_handlers::KindHandlerVersions;
@@ -142,7 +143,7 @@ fn make_retryable_on_stable(attempt: &mut EndedAttempt<'_>) {
 
     attempt.report.outcome = SandboxOutcome::Failed {
         reason,
-        message: format!("{message} (on a candidate: the stable version retries it)"),
+        message: call_stack::with_remark(message, "on a candidate: the stable version retries it"),
         after_ms,
     };
     if attempt.retry.number >= attempt.retry.max_attempts {

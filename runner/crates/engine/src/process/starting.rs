@@ -85,6 +85,7 @@ pub(crate) async fn start(
 
 fn sandbox_config(settings: &RunnerSettings, loops: &LoopMonitor) -> SandboxConfig {
     SandboxConfig {
+        allows_development_builds: settings.allows_development_builds,
         concurrency: settings.concurrency,
         memory_bytes_max: setup::memory_bytes_max(&settings.operator),
         memory_bytes_total: settings.memory_bytes_total,

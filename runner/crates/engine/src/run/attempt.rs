@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hourhand_core::call_stack;
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
 use hourhand_core::job::Mark;
 use hourhand_core::job::notes::CompletionNote;
@@ -302,7 +303,7 @@ fn explain_timeout(end: SandboxOutcome, claimed: &ClaimedJob, handler: &Handler)
 
     SandboxOutcome::Failed {
         reason: FailureReason::Timeout,
-        message: format!("{message} ({source})"),
+        message: call_stack::with_remark(&message, &source),
         after_ms,
     }
 }

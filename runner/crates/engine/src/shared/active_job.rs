@@ -12,6 +12,7 @@ use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::job::{Mark, MarkChanges};
 use hourhand_core::names::Name;
 use hourhand_core::steps::{Step, log_heading};
+use hourhand_sandbox::ForwardedAttempt;
 use hourhand_sandbox::{
     AttemptTrace, HostServiceError, HostServices, JobLog, StopSignal, WorkflowRunHistory,
 };
@@ -67,6 +68,13 @@ impl ActiveJob {
         log_bytes: usize,
         state_reader: KeyValueStateReader,
     ) -> Self {
+        let log = JobLog::new(log_bytes).forwarded(|| ForwardedAttempt {
+            id: claimed.job.id.to_string(),
+            kind: claimed.job.kind.to_string(),
+            attempt: claimed.attempt,
+            trace: claimed.job.traceparent.clone(),
+        });
+
         Self {
             taken_ms: claimed_ms.max(claimed.due_ms),
             record: AtomicU64::new(claimed.lease.record),
@@ -74,7 +82,7 @@ impl ActiveJob {
             outcome_bytes: AtomicUsize::new(0),
             clock,
             stop: StopSignal::new(),
-            log: Arc::new(JobLog::new(log_bytes)),
+            log: Arc::new(log),
             progress: Mutex::default(),
             progress_version: AtomicU64::new(0),
             state_reader,

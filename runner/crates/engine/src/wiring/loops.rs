@@ -123,7 +123,9 @@ impl RunnerComponents {
         ));
 
         // Features.
-        serving.spawn(self.schedule_maintenance(settings).run());
+        if settings.fires_schedules {
+            serving.spawn(self.schedule_maintenance(settings).run());
+        }
         serving.spawn(self.canary_controller().run());
         serving.spawn(sweep_orphaned_runs(
             store_handle.clone(),

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use hourhand_sandbox::grants::{
-    DirGrant, EnqueueAllowSettings, HttpAllowSettings, OriginPattern, SqlAllowSettings,
-    StateAllowSettings,
+    DirGrant, EnqueueAllowSettings, HttpAllowSettings, SqlAllowSettings, StateAllowSettings,
 };
 use hourhand_util::document::{LocatedTomlValue, TomlTableReader};
 use hourhand_util::secret_source::{parse_absolute_path, parse_variable_name};
 
+use super::target::RequestedTarget;
 use super::{
     EnvVarSource, ManifestGrants, RequestedEnvVar, missing_keys, read_variable_name, secret,
 };
@@ -19,13 +19,24 @@ const ENV_VALUE_BYTES_MAX: usize = 32 << 10;
 /// Reads `[allow]`. `webhook_targets` is `Some` if the manifest has a valid `[webhook]`.
 pub(crate) fn read(
     item: LocatedTomlValue<'_>,
-    webhook_targets: Option<&[OriginPattern]>,
+    webhook_targets: Option<&[RequestedTarget]>,
 ) -> Option<ManifestGrants> {
     let keys = item.table_reader("a table, as in [allow]")?;
-    let http = HttpAllowSettings::read(&keys);
-    let state = StateAllowSettings::from_manifest(&keys);
-    let targets = webhook_targets.unwrap_or(http.targets());
+    let targets = keys.take("http", |item| {
+        item.list(HttpAllowSettings::EXPECTED_TARGETS, RequestedTarget::read)
+    });
+    let mut origins = Vec::new();
+    let mut http_variables = Vec::new();
+    for target in targets.iter().flatten().cloned() {
+        match target {
+            RequestedTarget::Origin(origin) => origins.push(origin),
+            RequestedTarget::Variable(name) => http_variables.push(name),
+        }
+    }
 
+    let http = HttpAllowSettings::with_targets(&keys, targets.is_some().then_some(origins));
+    let state = StateAllowSettings::from_manifest(&keys);
+    let targets = webhook_targets.or(targets.as_deref()).unwrap_or_default();
     let allow = ManifestGrants {
         env: keys.take("env", read_env).unwrap_or_default(),
         secrets: keys
@@ -36,6 +47,7 @@ pub(crate) fn read(
         enqueue: EnqueueAllowSettings::from_manifest(&keys),
         dirs: keys.take("dirs", read_dirs).unwrap_or_default(),
         http,
+        http_variables,
     };
     if webhook_targets.is_some() {
         reject_grants_that_need_code(&keys, &allow);

@@ -6,10 +6,11 @@ use hourhand_core::aliases::KindAliases;
 use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{
     CertificateGrant, ClientCertificate, DirGrant, Grants, HttpGrant, OriginPattern, SecretGrant,
-    SecretHeader, SecretText, intersect_grants,
+    SecretHeader, SecretText, WebhookUrl, intersect_grants,
 };
 use hourhand_sql::DatabaseGrant;
 
+use super::RequestedTarget;
 use super::effective::GrantResolver;
 use super::{
     EnvVarSource, Manifest, ManifestGrants, RequestedSecret, RuntimeOperatorSettings,
@@ -33,6 +34,13 @@ impl GrantResolver<'_> {
         let private = limits.private_networks.as_deref().unwrap_or_default();
         let webhook_url = self.resolve_webhook_url(manifest);
         let mut http_rule = allow.http.clone();
+        for name in &allow.http_variables {
+            let url = self.resolve_url_variable(name, &manifest.file, "allow.http");
+            http_rule
+                .targets
+                .get_or_insert_default()
+                .extend(url.map(|url| url.origin));
+        }
         if let Some(url) = &webhook_url {
             http_rule.targets = Some(vec![url.origin.clone()]);
         }
@@ -145,7 +153,11 @@ impl GrantResolver<'_> {
         };
         allow
             .sql
-            .grant(&limits.allow.sql, &mut self.narrower)
+            .grant(
+                &limits.allow.sql,
+                self.module_requests.sql,
+                &mut self.narrower,
+            )
             .into_iter()
             .map(grant)
             .collect()
@@ -175,8 +187,18 @@ impl GrantResolver<'_> {
             }
         }
 
+        for name in &allow.http_variables {
+            let is_wanted = !is_excluded(self.module_requests.env.as_deref(), name)
+                && !env.iter().any(|(other, _)| other == name);
+            if is_wanted && let Some(url) = self.operator.environment.get(name) {
+                env.push((name.clone(), url.trim().to_owned()));
+            }
+        }
+
         for name in self.module_requests.env.iter().flatten() {
-            if !allow.env.iter().any(|request| request.name == *name) {
+            if !allow.http_variables.contains(name)
+                && !allow.env.iter().any(|request| request.name == *name)
+            {
                 self.narrower
                     .note_ungranted("allow.env", &format!("the variable {name}"));
             }
@@ -280,12 +302,17 @@ impl GrantResolver<'_> {
 
         let mut injections = Vec::new();
         for injection in &request.injections {
+            let target = match &injection.to {
+                RequestedTarget::Origin(origin) => Some(origin.clone()),
+                RequestedTarget::Variable(name) => self.origin_in_variable(name),
+            };
+
             // A target that is no longer allowed needs no secret.
-            let requested_target = std::slice::from_ref(&injection.to);
-            for to in intersect_grants(requested_target, &http.allow, OriginPattern::covers) {
+            for to in intersect_grants(target.as_slice(), &http.allow, OriginPattern::covers) {
                 injections.push(SecretHeader {
                     to,
-                    ..injection.clone()
+                    header: injection.header.clone(),
+                    format: injection.format.clone(),
                 });
             }
         }
@@ -298,6 +325,12 @@ impl GrantResolver<'_> {
             readable: request.readable,
             injections,
         })
+    }
+
+    /// `None` if the variable has no URL, which the key that allows this target has reported already.
+    fn origin_in_variable(&self, name: &str) -> Option<OriginPattern> {
+        let text = self.operator.environment.get(name)?;
+        Some(WebhookUrl::parse(text.trim()).ok()?.origin)
     }
 
     /// Whether the operator lists the directory or one of its ancestors. Adds a note if not.

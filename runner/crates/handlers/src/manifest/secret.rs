@@ -1,8 +1,9 @@
 //! Parses `[allow] secrets`: the operator's secrets that a handler may read, or that the runner uses in its requests.
 
-use hourhand_sandbox::grants::{HttpScheme, OriginPattern, SecretHeader, intersect_grants};
+use hourhand_sandbox::grants::{HttpScheme, OriginPattern, intersect_grants};
 use hourhand_util::document::LocatedTomlValue;
 
+use super::{RequestedHeader, RequestedTarget};
 use super::{RequestedSecret, is_printable_ascii, missing_keys};
 
 /// The longest name of a header, and the longest format of its value, in bytes.
@@ -23,7 +24,7 @@ const RESERVED_HEADERS: [&str; 10] = [
 
 pub(crate) fn read(
     item: LocatedTomlValue<'_>,
-    allowed_targets: &[OriginPattern],
+    allowed_targets: &[RequestedTarget],
 ) -> Option<Vec<RequestedSecret>> {
     if item.is_list() {
         return item.list("a list of names", |entry| {
@@ -69,7 +70,7 @@ pub(super) fn readable_secret(name: String, item: &LocatedTomlValue<'_>) -> Requ
 
 /// How the runner uses a secret in requests.
 enum SecretUseInRequests {
-    Header(SecretHeader),
+    Header(RequestedHeader),
     Certificate(OriginPattern),
 }
 
@@ -91,7 +92,7 @@ pub(crate) fn validate_name(item: &LocatedTomlValue<'_>, text: &str) -> Option<S
 fn read_requested_secret(
     name: String,
     item: LocatedTomlValue<'_>,
-    allowed_targets: &[OriginPattern],
+    allowed_targets: &[RequestedTarget],
 ) -> Option<RequestedSecret> {
     const EXPECTED: &str = "\"read\", or a table such as { to = \"https://api.example.com\", header = \"authorization\", \
                         format = \"Bearer {}\" }";
@@ -121,30 +122,28 @@ fn read_requested_secret(
 
 fn read_target(
     item: LocatedTomlValue<'_>,
-    allowed_targets: &[OriginPattern],
-) -> Option<OriginPattern> {
-    let to = item.parsed(
-        "a target such as \"https://api.example.com\"",
-        OriginPattern::parse,
-    )?;
+    allowed_targets: &[RequestedTarget],
+) -> Option<RequestedTarget> {
+    let to = RequestedTarget::read(item)?;
+    let is_allowed = allowed_targets.iter().any(|allowed| allowed.covers(&to));
 
-    if to.is_any_host() {
-        return item.report_error(&format!(
-            "expected a named target, got {to}, which would send the secret to any server"
-        ));
+    match &to {
+        RequestedTarget::Origin(origin) if origin.is_any_host() => item.report_error(&format!(
+            "expected a named target, got {origin}, which would send the secret to any server"
+        )),
+        _ if is_allowed => Some(to),
+        RequestedTarget::Origin(origin) => item.report_error(&format!(
+            "expected a target that allow.http has, got {origin}: add it there"
+        )),
+        RequestedTarget::Variable(name) => item.report_error(&format!(
+            "expected a target that allow.http has, got {{ env = \"{name}\" }}: add it there"
+        )),
     }
-    if allowed_targets.iter().any(|allowed| allowed.covers(&to)) {
-        return Some(to);
-    }
-
-    item.report_error(&format!(
-        "expected a target that allow.http has, got {to}: add it there"
-    ))
 }
 
 fn read_usage(
     item: LocatedTomlValue<'_>,
-    allowed_targets: &[OriginPattern],
+    allowed_targets: &[RequestedTarget],
 ) -> Option<SecretUseInRequests> {
     let keys = item.table_reader(
         "a table such as { to = \"https://api.example.com\", header = \"authorization\" }",
@@ -172,7 +171,11 @@ fn read_usage(
             return item.report_error("expected to and certificate, got no to");
         }
 
-        let to = to?;
+        let RequestedTarget::Origin(to) = to? else {
+            return item.report_error(
+                "expected the address of a certificate's server in quotes, got a variable",
+            );
+        };
         if to.scheme != HttpScheme::Https {
             return item.report_error(&format!(
                 "expected an https target for a certificate, got {to}"
@@ -189,7 +192,7 @@ fn read_usage(
     }
 
     let format = if has_format { format? } else { "{}".to_owned() };
-    Some(SecretUseInRequests::Header(SecretHeader {
+    Some(SecretUseInRequests::Header(RequestedHeader {
         to: to?,
         header: header?,
         format,

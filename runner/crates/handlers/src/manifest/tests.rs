@@ -178,7 +178,7 @@ fn every_key_is_read() {
         state,
         enqueue,
         dirs,
-        sql: _,
+        ..
     } = manifest.allow;
     let targets: Vec<String> = http.targets().iter().map(ToString::to_string).collect();
     assert_eq!(

@@ -8,10 +8,8 @@ use ipnet::IpNet;
 
 use super::effective::GrantResolver;
 use super::granted::{SecretGrantDecision, is_excluded};
-use super::{
-    CONCURRENCY_MAX, Manifest, RequestedSecret, RuntimeOperatorSettings, is_printable_ascii,
-    missing_keys, read_variable_name, secret,
-};
+use super::target::{RequestedTarget, UNSET_URL, read_url_variable};
+use super::{CONCURRENCY_MAX, Manifest, RequestedSecret, is_printable_ascii, missing_keys, secret};
 
 /// The private networks that a webhook reaches unless the operator lists some. Link-local addresses are left out, because
 /// clouds serve metadata there. The sandbox refuses the metadata addresses within these networks.
@@ -26,8 +24,6 @@ const DEFAULT_PRIVATE_NETWORKS: [&str; 7] = [
 ];
 /// The last labels of names that usually lead to private addresses.
 const PRIVATE_ZONES: [&str; 4] = ["localhost", "local", "internal", "svc"];
-/// Stands for a URL whose variable is not set. No name in this zone resolves.
-const UNSET_URL: &str = "http://unset.invalid/";
 /// The maximum number of secrets that sign a request.
 const SECRETS_MAX: usize = 4;
 /// The maximum total size of the names and values in `headers`, in bytes.
@@ -53,12 +49,14 @@ enum WebhookUrlSource {
 
 impl WebhookSettings {
     /// The targets that its `[allow.secrets]` may name.
-    pub(super) fn targets(&self) -> Vec<OriginPattern> {
+    pub(super) fn targets(&self) -> Vec<RequestedTarget> {
         match &self.url {
-            WebhookUrlSource::Literal(url) => vec![url.origin.clone()],
-            WebhookUrlSource::Variable(_) => ["http://*:*", "https://*:*"]
+            WebhookUrlSource::Literal(url) => vec![RequestedTarget::Origin(url.origin.clone())],
+            WebhookUrlSource::Variable(name) => ["http://*:*", "https://*:*"]
                 .into_iter()
                 .flat_map(OriginPattern::parse)
+                .map(RequestedTarget::Origin)
+                .chain([RequestedTarget::Variable(name.clone())])
                 .collect(),
         }
     }
@@ -91,23 +89,11 @@ pub(super) fn read(item: LocatedTomlValue<'_>) -> Option<WebhookSettings> {
 }
 
 fn read_url(item: LocatedTomlValue<'_>) -> Option<WebhookUrlSource> {
-    const EXPECTED: &str = "a URL in quotes, or { env = \"NAME\" }";
-
-    if !item.is_table() {
-        return item
-            .parsed(EXPECTED, WebhookUrl::parse)
-            .map(WebhookUrlSource::Literal);
+    if item.is_table() {
+        return read_url_variable(item).map(WebhookUrlSource::Variable);
     }
-
-    let keys = item.table_reader(EXPECTED)?;
-    let name = keys.take("env", read_variable_name);
-    let has_env = keys.contains("env");
-    keys.report_unknown_keys();
-
-    if !has_env {
-        return item.report_error(&format!("expected {EXPECTED}, got no env"));
-    }
-    name.map(WebhookUrlSource::Variable)
+    item.parsed("a URL in quotes, or { env = \"NAME\" }", WebhookUrl::parse)
+        .map(WebhookUrlSource::Literal)
 }
 
 /// A manifest only names its secrets. If it could read variables and files, it would get around the operator's limits.
@@ -187,44 +173,12 @@ fn looks_private(host: &str) -> bool {
 impl GrantResolver<'_> {
     /// The URL of the manifest's webhook. `None` if there is no webhook, or a problem with its variable.
     pub(super) fn resolve_webhook_url(&mut self, manifest: &Manifest) -> Option<WebhookUrl> {
-        let name = match &manifest.webhook.as_ref()?.url {
-            WebhookUrlSource::Literal(url) => return Some(url.clone()),
-            WebhookUrlSource::Variable(name) => name,
-        };
-        let RuntimeOperatorSettings {
-            limits,
-            environment,
-            secrets,
-            uses_placeholders,
-            is_offline,
-            ..
-        } = self.operator;
-        let runs_no_jobs =
-            *uses_placeholders || *is_offline || secrets.values().any(Option::is_none);
-
-        let url = match environment.get(name) {
-            Some(text) => {
-                WebhookUrl::parse(text.trim()).map_err(|reason| format!("{name}: {reason}"))
+        match &manifest.webhook.as_ref()?.url {
+            WebhookUrlSource::Literal(url) => Some(url.clone()),
+            WebhookUrlSource::Variable(name) => {
+                self.resolve_url_variable(name, &manifest.file, "webhook.url")
             }
-            None if !limits.env.contains(name) && !uses_placeholders => Err(format!(
-                "expected a variable that [ceiling] env in hourhand.toml lists, got {name}: add it there"
-            )),
-            None if runs_no_jobs => {
-                self.narrower.note(&format!(
-                    "webhook.url: {name} is not set here, and a runner needs it"
-                ));
-                WebhookUrl::parse(UNSET_URL).map_err(|error| error.to_string())
-            }
-            None => Err(format!(
-                "expected a URL in {name}, which is not set: set it, and restart the runner"
-            )),
-        };
-
-        if let Err(reason) = &url {
-            self.problems
-                .push(format!("{}: webhook.url: {reason}", manifest.file));
         }
-        url.ok()
     }
 
     /// Adds the webhook to the other grants. If the operator excludes its URL or a secret, the handler doesn't serve, so

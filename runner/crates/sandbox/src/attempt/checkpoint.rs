@@ -5,11 +5,14 @@
 //! needs a check of its own, unless one call can do unbounded work: it then calls [`stop_or_yield`] between its pieces.
 
 use std::future::{poll_fn, ready};
+use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hourhand_core::clock;
+use hourhand_util::attempt_clock::AttemptClock;
+use tokio::time::timeout_at;
 use wasmtime::{CallHook, CallHookHandler, Result, Store, StoreContextMut, Trap, UpdateDeadline};
 
 use super::guest::GuestInstanceData;
@@ -41,6 +44,22 @@ pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
         state.tick_guard.begin_slice();
     }
     Ok(())
+}
+
+/// Ends a guest's wait with a trap at its deadline. Only a trap has a call stack: a dropped future has none.
+pub(super) async fn interrupt_at_deadline<T>(
+    attempt_clock: &AttemptClock,
+    wait: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let mut wait = pin!(wait);
+
+    // Each pause of the clock moves the deadline.
+    while clock::monotonic() < attempt_clock.deadline() {
+        if let Ok(result) = timeout_at(attempt_clock.deadline().into(), &mut wait).await {
+            return result;
+        }
+    }
+    Err(Trap::Interrupt.into())
 }
 
 fn check_stop_and_deadline(state: &mut GuestInstanceData) -> Result<()> {

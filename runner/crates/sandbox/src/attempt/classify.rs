@@ -10,6 +10,7 @@ use wasmtime_wasi::I32Exit;
 
 use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::Failure;
+use super::call_stack;
 use super::command;
 use super::direct::GuestCopyLimitError;
 use super::error_cause::cause_beginning_with;
@@ -26,8 +27,6 @@ use crate::{HandlerFileFormat, JobLimits};
 
 /// The shortest snooze, in milliseconds.
 const SNOOZE_MS_MIN: u64 = 1_000;
-/// Frames of a backtrace that go into a message.
-const FRAMES_SHOWN: usize = 4;
 /// Lines of a printed panic that go into a message.
 const PANIC_LINES_SHOWN: usize = 6;
 
@@ -65,6 +64,14 @@ pub(crate) fn attempt_outcome(
 ) -> SandboxOutcome {
     state.log.mark_ended();
 
+    let calls = match &ended {
+        // A program that exits has ended on purpose.
+        GuestCallEnd::Returned(Err(error)) if !error.is::<I32Exit>() => {
+            call_stack::describe(error, &state.module)
+        }
+        _ => Vec::new(),
+    };
+
     let mut outcome = match ended {
         GuestCallEnd::Returned(Ok(Ok(result))) => outcome_from_result(result, limits),
         // An interpreter turns the denied growth into an exception of the handler.
@@ -75,7 +82,7 @@ pub(crate) fn attempt_outcome(
                 reason: FailureReason::Memory,
                 message: format!(
                     "memory limit {}: {}",
-                    state.memory.describe_limit(),
+                    state.memory.describe_limit(limits.memory_bytes),
                     retry.message
                 ),
                 after_ms: retry.after_ms,
@@ -118,7 +125,11 @@ pub(crate) fn attempt_outcome(
         }
 
         let scrubber = state.log.scrubber();
-        *message = scrubber.redact_and_truncate(std::mem::take(message), MESSAGE_BYTES_MAX);
+        let stack = hourhand_core::call_stack::format(&calls);
+        let stack = scrubber.redact_and_truncate(stack, MESSAGE_BYTES_MAX / 2);
+        *message = scrubber
+            .redact_and_truncate(std::mem::take(message), MESSAGE_BYTES_MAX - stack.len())
+            + &stack;
     }
     outcome
 }
@@ -209,7 +220,10 @@ fn outcome_from_trap(
         return failed(FailureReason::Panic, message);
     }
     if state.memory.was_growth_denied() {
-        let message = format!("memory limit {}", state.memory.describe_limit());
+        let message = format!(
+            "memory limit {}",
+            state.memory.describe_limit(limits.memory_bytes)
+        );
         return failed(FailureReason::Memory, message);
     }
 
@@ -336,7 +350,7 @@ fn printed_panic(state: &GuestInstanceData) -> Option<String> {
     Some(lines.collect::<Vec<_>>().join("\n"))
 }
 
-/// The cause of the error, with the names of the innermost functions.
+/// The cause of the error.
 fn trap_text(error: &wasmtime::Error, trap: Option<&Trap>) -> String {
     let cause = match trap {
         Some(trap) => trap.to_string(),
@@ -347,21 +361,7 @@ fn trap_text(error: &wasmtime::Error, trap: Option<&Trap>) -> String {
         text += ": too many open files, connections or other resources";
     }
 
-    let Some(trace) = error.downcast_ref::<WasmBacktrace>() else {
-        return text;
-    };
-    let frames: Vec<String> = trace
-        .frames()
-        .iter()
-        .filter_map(|frame| frame.func_name())
-        .take(FRAMES_SHOWN)
-        .map(|name| format!("{:#}", rustc_demangle::demangle(name)))
-        .collect();
-    if frames.is_empty() {
-        text
-    } else {
-        format!("{text} in {}", frames.join(" < "))
-    }
+    text
 }
 
 #[cfg(test)]

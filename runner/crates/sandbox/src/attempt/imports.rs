@@ -8,6 +8,7 @@ use wasmtime_wasi::WasiView;
 use wasmtime_wasi::p2::DynPollable;
 use wasmtime_wasi::p2::bindings::io::poll::Host as _;
 
+use super::checkpoint::interrupt_at_deadline;
 use super::guest::GuestInstanceData;
 use super::{preview1, random};
 use crate::capabilities::{self, HostLinkers};
@@ -50,7 +51,9 @@ async fn bounded_poll(
         )));
     }
 
-    let ready_indexes = store.data_mut().wasi.ctx().table.poll(list).await?;
+    let state = store.data_mut();
+    let poll = state.wasi.ctx().table.poll(list);
+    let ready_indexes = interrupt_at_deadline(&state.activity.clock, poll).await?;
     Ok((ready_indexes,))
 }
 

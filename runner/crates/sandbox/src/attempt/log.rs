@@ -6,12 +6,19 @@
 
 use std::sync::{Arc, OnceLock};
 
+use hourhand_core::HANDLER_LOG_TARGET;
 use hourhand_core::outcome::MESSAGE_BYTES_MAX;
 use hourhand_sql::{NoticeLevel, ServerNoticeLog};
 use parking_lot::Mutex;
+use tracing::Level;
 
 use crate::SecretScrubber;
 use crate::scrub::colours::without_colours;
+
+mod forward;
+
+pub use forward::ForwardedAttempt;
+use forward::LogForwarder;
 
 /// The log of one attempt: stdout, stderr and log lines in their order.
 #[derive(Debug)]
@@ -19,6 +26,7 @@ pub struct JobLog {
     bytes_max: usize,
     buffer: Mutex<LogBuffer>,
     scrubber: OnceLock<SecretScrubber>,
+    forwarder: Option<Box<LogForwarder>>,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +65,17 @@ impl JobLog {
             bytes_max: cap,
             buffer,
             scrubber: OnceLock::new(),
+            forwarder: None,
         }
+    }
+
+    /// Also copies the lines to the runner's log, if its settings want any. Only then is `attempt` called.
+    #[must_use]
+    pub fn forwarded(mut self, attempt: impl FnOnce() -> ForwardedAttempt) -> Self {
+        if tracing::enabled!(target: HANDLER_LOG_TARGET, Level::ERROR) {
+            self.forwarder = Some(Box::new(LogForwarder::new(attempt(), self.bytes_max)));
+        }
+        self
     }
 
     /// Sets the scrubber of the attempt, before the guest starts.
@@ -68,6 +86,9 @@ impl JobLog {
     /// Notes that the guest writes no more.
     pub(crate) fn mark_ended(&self) {
         self.buffer.lock().has_ended = true;
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.flush(&self.scrubber());
+        }
     }
 
     /// The scrubber of the attempt. Before the attempt, it changes nothing.
@@ -157,6 +178,10 @@ impl JobLog {
 
     /// Adds output of the guest.
     pub(crate) fn print(&self, bytes: &[u8]) {
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.print(bytes);
+        }
+
         if !bytes.is_empty() {
             let mut buffer = self.buffer.lock();
             buffer.push(bytes, self.bytes_max);
@@ -201,6 +226,14 @@ impl JobLog {
 
     /// Adds a separate line: `LEVEL message`.
     pub fn add_line(&self, level: &str, message: &str) {
+        if let Some(forwarder) = &self.forwarder {
+            forwarder.send(
+                level.parse().unwrap_or(Level::INFO),
+                message,
+                &self.scrubber(),
+            );
+        }
+
         let mut buffer = self.buffer.lock();
         buffer.warnings += u64::from(level == "WARN");
         if !buffer.at_line_start {

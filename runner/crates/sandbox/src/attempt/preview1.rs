@@ -6,9 +6,10 @@
 use wasmtime::{Caller, Engine, Error, Extern, InstancePre, Linker, Memory, Module, Store, Trap};
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p1::wasi_snapshot_preview1::WasiSnapshotPreview1;
-use wasmtime_wasi::p1::{self, WasiP1Ctx};
+use wasmtime_wasi::p1::{self, WasiP1Ctx, wasi_snapshot_preview1 as wasi};
 use wiggle::GuestMemory;
 
+use super::checkpoint::interrupt_at_deadline;
 use super::guest::GuestInstanceData;
 use super::random::{self, RandomGeneratorKind};
 use crate::ModuleLoadError;
@@ -65,11 +66,36 @@ pub(super) fn wasi_linker(
             ))
         },
     )?;
+    linker.func_wrap_async(WASI, "poll_oneoff", |caller, arguments| {
+        Box::new(poll_until_deadline(caller, arguments))
+    })?;
     override_transfers(&mut linker)?;
     override_sockets(&mut linker)?;
     linker.allow_shadowing(false);
 
     Ok(linker)
+}
+
+/// `poll_oneoff`, with which a program sleeps. It traps at the deadline, so that the timeout has a call stack.
+async fn poll_until_deadline(
+    mut caller: Caller<'_, GuestInstanceData>,
+    (subscriptions, events, count, result_address): (i32, i32, i32, i32),
+) -> wasmtime::Result<i32> {
+    let memory = exported_memory(&mut caller)?;
+    let (bytes, state) = memory.data_and_store_mut(&mut caller);
+    let memory = &mut GuestMemory::Unshared(bytes);
+
+    let context: &mut WasiP1Ctx = &mut state.wasi;
+    refill_hostcall_fuel(context);
+    let poll = wasi::poll_oneoff(
+        context,
+        memory,
+        subscriptions,
+        events,
+        count,
+        result_address,
+    );
+    interrupt_at_deadline(&state.activity.clock, poll).await
 }
 
 /// Replaces the functions that read and write files with ones that copy in pieces.

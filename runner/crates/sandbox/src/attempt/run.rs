@@ -209,6 +209,9 @@ impl Sandbox {
         }
 
         let recorder = access.recorder.clone();
+        if let Some(recorder) = &recorder {
+            recorder.record_variables(&access.grants.env);
+        }
         let gateway = RecordReplayGateway::new(access, &shared.network);
         let tick_guard = shared.ticker.register_guest();
 
@@ -227,7 +230,7 @@ impl Sandbox {
             .any(|grant| grant.access == DatabaseAccess::Write);
         let holder = MemoryHolder::new(
             &job.kind,
-            limits.memory_bytes,
+            limits.memory_bytes + module.extra_memory_bytes(),
             holds_connection,
             Arc::clone(&activity),
         );
@@ -312,6 +315,7 @@ impl Sandbox {
         });
 
         let mut slicer = TimeSlicer::new(cores, &job, &activity, started_at);
+        slicer.is_development_build = module.development_build().is_some();
         let ended = wait_for_end(
             pin!(AssertUnwindSafe(slicer.run(guest)).catch_unwind()),
             &activity.clock,

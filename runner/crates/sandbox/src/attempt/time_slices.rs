@@ -20,6 +20,7 @@ use crate::limits::core_demand::GuestDemand;
 use crate::limits::core_scheduler::{CoreScheduler, CoreTurn, TurnRank};
 use crate::limits::cpu_timer::{CpuTimer, MeasuredTime};
 use crate::limits::guest_threads::possible_reply_delay;
+use crate::module::development::SLOWDOWN;
 
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,8 @@ pub(super) struct TimeSlicer<'a> {
     /// Time that the guest has lost to other threads in this slice. Its clock gets that time back only between two slices,
     /// because a call has passed the deadline on to a timer or a server.
     lost_time: Duration,
+    /// Such code is slower than in production, so only a part of its CPU time counts.
+    pub(super) is_development_build: bool,
 }
 
 enum OpenWait {
@@ -78,6 +81,7 @@ impl<'a> TimeSlicer<'a> {
             spent: TimeSpent::default(),
             cpu_since_call: Duration::ZERO,
             lost_time: Duration::ZERO,
+            is_development_build: false,
         }
     }
 
@@ -141,6 +145,9 @@ impl<'a> TimeSlicer<'a> {
 
         self.spent.core_wait += time.core_wait;
         self.lost_time += time.core_wait;
+        if self.is_development_build {
+            self.lost_time += time.cpu - time.cpu / SLOWDOWN;
+        }
     }
 
     /// A guest whose call has lasted until the deadline gets nothing back, because that call was cut off.

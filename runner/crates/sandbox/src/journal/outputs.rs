@@ -1,5 +1,6 @@
 //! The outputs of a run, and how those of two runs differ.
 
+use hourhand_core::call_stack;
 use hourhand_core::effects::{HandlerEffects, StateChange};
 use hourhand_core::job::{DueTime, Priority};
 use hourhand_core::outcome::{CUT_MARK, SandboxOutcome};
@@ -129,7 +130,8 @@ impl RecordedOutputs {
     /// The outcome in one line.
     pub fn summary(&self) -> String {
         let mut line = self.end.clone();
-        for part in self.reason.iter().chain(&self.message) {
+        let message = self.message.as_deref().map(call_stack::strip);
+        for part in self.reason.as_deref().into_iter().chain(message) {
             line = format!("{line}: {part}");
         }
         line
@@ -137,7 +139,7 @@ impl RecordedOutputs {
 
     /// The message, but of a timeout only its limit. A replay has its responses at once, so it spends its time differently.
     fn comparable_message(&self) -> Option<&str> {
-        let message = self.message.as_deref()?;
+        let message = call_stack::strip(self.message.as_deref()?);
         if self.reason.as_deref() == Some("timeout") {
             return message.split(" ms").next();
         }

@@ -1,5 +1,6 @@
 //! Records the inputs of a run, or replays them from a journal.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,7 +17,11 @@ use crate::capabilities::http::log::HttpExchangeJournal;
 use crate::capabilities::http::waits::HttpResponseOrderJournal;
 use crate::capabilities::sql::log::SqlStatementJournal;
 use crate::capabilities::state::RecordedStateEntry;
+use crate::sha256_of;
 use crate::{AttemptedWorkflowStep, GuestJob, SandboxAttemptReport, SecretScrubber};
+
+/// Enough to notice a change, and too few to confirm a guess of the value.
+const VARIABLE_HASH_DIGITS: usize = 4;
 
 /// What a recorder keeps of a run, beside its seed and the readings of its clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +55,7 @@ pub struct JournalRecorder {
     is_replay: bool,
     /// In a replay, the scrubber that has redacted the journal. Otherwise that of the attempt, once it has begun.
     scrubber: OnceLock<SecretScrubber>,
+    variables: OnceLock<BTreeMap<String, String>>,
 }
 
 impl JournalRecorder {
@@ -76,6 +82,19 @@ impl JournalRecorder {
             waits: Mutex::new(self.waits.lock().repeat()),
             ..Self::with_scope(scope, module, job, self.seed)
         })
+    }
+
+    /// Keeps a short hash of each of the handler's variables. A value may be a password, so it stays out of the journal.
+    pub(crate) fn record_variables(&self, variables: &[(String, String)]) {
+        let to_hash = |(name, value): &(String, String)| {
+            let hash = sha256_of(value.as_bytes());
+            (name.clone(), hash[..VARIABLE_HASH_DIGITS].to_owned())
+        };
+
+        if self.scope == RecordingScope::Everything {
+            self.variables
+                .get_or_init(|| variables.iter().map(to_hash).collect());
+        }
     }
 
     /// Whether nothing was dropped for lack of room, which [`Self::repeat`] needs.
@@ -153,6 +172,7 @@ impl JournalRecorder {
             scope: RecordingScope::Everything,
             is_replay: false,
             scrubber: OnceLock::new(),
+            variables: OnceLock::new(),
         }
     }
 
@@ -253,6 +273,7 @@ impl JournalRecorder {
             duration_us: duration.as_micros() as u64,
             memory_bytes: report.memory_bytes_peak,
             left_out,
+            variables: self.variables.get().cloned(),
         })
     }
 

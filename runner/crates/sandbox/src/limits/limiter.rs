@@ -110,7 +110,8 @@ impl JobMemoryLimiter {
     }
 
     /// Formats the limit that the job can't exceed even when it runs alone: its own, or that of all jobs.
-    pub(crate) fn describe_limit(&self) -> String {
+    /// Its own is named as `configured_bytes`, without what a build for development gets on top.
+    pub(crate) fn describe_limit(&self, configured_bytes: u64) -> String {
         let cap = self.budget.single_job_max();
         if cap < self.holder.limit() {
             return format!(
@@ -120,7 +121,7 @@ impl JobMemoryLimiter {
         }
         format!(
             "{} (`memory` in the manifest, up to `[ceiling] memory` in hourhand.toml)",
-            exact_size(self.holder.limit())
+            exact_size(configured_bytes)
         )
     }
 

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
+use hourhand_sql::DatabaseAccess;
 use serde::Deserialize;
 
 use crate::capabilities::jobs::grant::kind_pattern;
@@ -103,6 +104,8 @@ pub struct RequestedGrants {
     pub state: Option<bool>,
     /// Kinds of jobs to enqueue: names, or `prefix*`.
     pub enqueue: Option<Vec<String>>,
+    /// The most access that it wants to any database.
+    pub sql: Option<DatabaseAccess>,
 }
 
 #[derive(Deserialize)]
@@ -125,6 +128,7 @@ struct RawHandlerMetadata {
     secrets: Option<Vec<String>>,
     state: Option<bool>,
     enqueue: Option<Vec<String>>,
+    sql: Option<DatabaseAccess>,
     cron: Option<String>,
     tz: Option<String>,
     #[serde(default)]
@@ -274,6 +278,7 @@ fn validate_requests(
     }
 
     Ok(RequestedGrants {
+        sql: unchecked.sql,
         memory_bytes: unchecked.memory_bytes,
         http: parse_list(
             kind,
@@ -358,7 +363,7 @@ mod tests {
 
     #[test]
     fn requested_grants_are_parsed_and_optional() {
-        let all = br#"{"kind":"a","memory_bytes":1048576,"http":["https://*.example.com"],"env":["TZ"],"secrets":["s"],"state":false,"enqueue":["b_*"]}"#;
+        let all = br#"{"kind":"a","memory_bytes":1048576,"http":["https://*.example.com"],"env":["TZ"],"secrets":["s"],"state":false,"enqueue":["b_*"],"sql":"autocommit"}"#;
         let expected = RequestedGrants {
             memory_bytes: Some(1 << 20),
             http: Some(vec![OriginPattern::parse("https://*.example.com").unwrap()]),
@@ -366,6 +371,7 @@ mod tests {
             secrets: Some(vec!["s".to_owned()]),
             state: Some(false),
             enqueue: Some(vec!["b_*".to_owned()]),
+            sql: Some(DatabaseAccess::Autocommit),
         };
         assert_eq!(parse(all).unwrap()[0].requested, expected);
         assert_eq!(

@@ -12,6 +12,7 @@ use wasmtime_wasi::p2::bindings::CommandPre;
 use super::cache::CodeCache;
 use super::code::CompiledCode;
 use super::code_store::{CompiledCodeProvider, LinkableCode};
+use super::development::{DevelopmentBuild, EXTRA_MEMORY_BYTES_MAX, is_development_build};
 use super::hash::sha256_of;
 use super::image::IMAGE_IMPORT;
 use super::module_info::{self, WasmModuleInfo};
@@ -106,6 +107,8 @@ struct LoadedModuleData {
     initial_memory_bytes: u64,
     files_needed: AtomicU64,
     imports_http: bool,
+    is_interpreted: bool,
+    development_build: Option<DevelopmentBuild>,
 }
 
 /// The function that runs a job.
@@ -138,6 +141,23 @@ pub struct CompilationInfo {
 }
 
 impl HandlerModule {
+    /// Whether it runs JavaScript or Python.
+    pub(crate) fn is_interpreted(&self) -> bool {
+        self.0.is_interpreted
+    }
+
+    pub(crate) fn development_build(&self) -> Option<&DevelopmentBuild> {
+        self.0.development_build.as_ref()
+    }
+
+    /// The memory that its jobs get above their limit, in bytes. A build for development begins with a larger stack.
+    pub(crate) fn extra_memory_bytes(&self) -> u64 {
+        match self.0.development_build {
+            Some(_) => self.0.initial_memory_bytes.min(EXTRA_MEMORY_BYTES_MAX),
+            None => 0,
+        }
+    }
+
     /// A handler that the runner executes itself, and that needs no compiler.
     pub(crate) fn native(name: &str, bytes: &[u8], entry: HandlerEntryPoint) -> Self {
         Self(Arc::new(LoadedModuleData {
@@ -155,6 +175,8 @@ impl HandlerModule {
             initial_memory_bytes: 0,
             files_needed: AtomicU64::new(0),
             imports_http: false,
+            is_interpreted: false,
+            development_build: None,
         }))
     }
 
@@ -249,6 +271,7 @@ pub(crate) struct ModuleLoader {
     pub(crate) code: CompiledCodeProvider,
     memory_bytes_max: u64,
     memory_bytes_total: u64,
+    allows_development_builds: bool,
 }
 
 impl ModuleLoader {
@@ -266,6 +289,7 @@ impl ModuleLoader {
             code: CompiledCodeProvider::new(engine, settings, cache, config, is_pooled),
             memory_bytes_max: config.memory_bytes_max,
             memory_bytes_total: config.memory_bytes_total,
+            allows_development_builds: config.allows_development_builds,
         })
     }
 
@@ -296,6 +320,8 @@ impl ModuleLoader {
             .map_err(explain)?;
         let entry = self.link(&linkable, role).map_err(explain)?;
 
+        let is_for_development = self.allows_development_builds && is_development_build(bytes);
+        let development_build = is_for_development.then(|| DevelopmentBuild(bytes.to_vec()));
         let imports_http = info
             .imports
             .iter()
@@ -312,6 +338,8 @@ impl ModuleLoader {
             initial_memory_bytes: info.memory_bytes_initial,
             files_needed: AtomicU64::new(0),
             imports_http,
+            is_interpreted: info.traces.has_interpreter,
+            development_build,
         })))
     }
 

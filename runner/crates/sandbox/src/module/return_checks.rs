@@ -7,8 +7,8 @@
 //! The size of the whole function decides, not the distance from the call to the exit: Cranelift moves computations to
 //! their first use, also across calls and loops.
 //!
-//! Function indexes and names stay the same. The sandbox reads nothing that refers to offsets, such as DWARF or branch
-//! hints. The engine refuses exceptions and GC, whose instructions would be further exits.
+//! Function indexes and names stay the same. The engine reads nothing that refers to offsets, such as DWARF or branch
+//! hints. It also refuses exceptions and GC, whose instructions would be further exits.
 //!
 //! After an upgrade of wasmtime, add any newly enabled instruction that calls or leaves a function
 //! to [`exits_to_check`], and raise [`RULE_VERSION`].
@@ -142,6 +142,19 @@ fn exits_to_check(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<usize>> {
         }
     }
     Ok(exits)
+}
+
+/// The offset in the original `body` of the instruction that has this offset once the checks are inserted.
+pub(super) fn offset_without_checks(
+    body: &FunctionBody<'_>,
+    mut offset: usize,
+) -> wasmparser::Result<usize> {
+    for exit in exits_to_check(body)? {
+        if offset > exit {
+            offset = exit.max(offset.saturating_sub(EMPTY_LOOP.len()));
+        }
+    }
+    Ok(offset)
 }
 
 fn push_body(out: &mut Vec<u8>, body: &[u8], exits: &[usize]) {

@@ -13,24 +13,26 @@ const WASM_BINDGEN: &str = "it contains wasm-bindgen, which panics when it is ca
 /// What the imports, exports and sections of a file's core modules show of its build.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ToolchainTraces {
-    has_sdk: bool,
+    has_rust_sdk: bool,
+    /// Whether it runs JavaScript or Python.
+    pub(super) has_interpreter: bool,
     has_wasm_bindgen: bool,
     pub(super) has_handlers_section: bool,
 }
 
 impl ToolchainTraces {
     pub(super) fn record_export(&mut self, name: &str) {
-        self.has_sdk |= name.starts_with(SDK_EXPORT_PREFIX);
+        self.has_rust_sdk |= name.starts_with(SDK_EXPORT_PREFIX);
         self.has_wasm_bindgen |= name.starts_with(WASM_BINDGEN_PREFIX);
     }
 
     pub(super) fn record_import(&mut self, module: &str) {
-        self.has_sdk |= module.starts_with(ENGINE_IMPORT_PREFIX);
+        self.has_interpreter |= module.starts_with(ENGINE_IMPORT_PREFIX);
     }
 
     /// Whether a module of one of the SDKs has lost the section with its handlers' settings.
     pub(super) fn is_stripped(&self) -> bool {
-        self.has_sdk && !self.has_handlers_section
+        (self.has_rust_sdk || self.has_interpreter) && !self.has_handlers_section
     }
 
     /// This is no refusal, because a crate may never call wasm-bindgen.

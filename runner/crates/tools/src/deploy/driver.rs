@@ -515,7 +515,7 @@ fn spawn_compile_check(
 ) -> Result<JoinHandle<Result<(), ActionError>>, ActionError> {
     let cache_dir =
         hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
-    let sandbox = load::single_job_sandbox(cache_dir, context.layers.operator(), None)?;
+    let sandbox = load::single_job_sandbox(cache_dir, context.layers.operator())?;
     let modules = upload.contents().modules;
 
     Ok(tokio::task::spawn_blocking(move || {

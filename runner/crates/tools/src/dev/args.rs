@@ -17,4 +17,10 @@ pub struct DevArgs {
     /// Drain an outbox table even in a handler project, or if it has rows that were sent to another store. Those rows become jobs again
     #[arg(long)]
     pub(crate) take_outbox: bool,
+    /// Build Rust handlers exactly as `handler build` ships them [default: an incremental build, with files and lines in call stacks]
+    #[arg(long)]
+    pub(crate) release: bool,
+    /// Don't fire schedules [default: they fire as on a runner, with real requests]
+    #[arg(long)]
+    pub(crate) no_schedules: bool,
 }

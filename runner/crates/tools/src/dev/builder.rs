@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use hourhand_admin::json::job_out::micros_to_millis;
+use hourhand_commands::local::cargo::BuildPurpose;
 use hourhand_commands::local::load::ModuleAndManifestPaths;
 use hourhand_commands::local::project::{BuildCanceller, BuildError, HandlerProject};
 use hourhand_core::clock::{self, Monotonic};
@@ -21,6 +22,7 @@ use super::watch::SourceDirectoryWatcher;
 /// A project and its files.
 struct WatchedProject {
     project: HandlerProject,
+    purpose: BuildPurpose,
     /// An application's handlers directory. Its files are installed only with a good build, because a webhook's
     /// pattern would otherwise take the jobs of the missing modules.
     application_handlers: Option<PathBuf>,
@@ -45,22 +47,27 @@ impl LastOutputTime {
 }
 
 impl WatchedProject {
-    fn new(project: HandlerProject, application_handlers: Option<PathBuf>) -> Self {
+    fn new(
+        project: HandlerProject,
+        purpose: BuildPurpose,
+        application_handlers: Option<PathBuf>,
+    ) -> Self {
         let mut watched = Self {
             sources: SourceChangeTracker::new(project.dir.clone()),
             project,
+            purpose,
             application_handlers,
             needs_build: true,
             rebuild_at: None,
             has_reported_file_limit: false,
             reported_files: BTreeSet::new(),
         };
-        watched.follow_path_dependencies();
+        watched.update_source_roots();
         watched
     }
 
     /// While a Cargo.toml is invalid, the last known sources stay.
-    fn follow_path_dependencies(&mut self) {
+    fn update_source_roots(&mut self) {
         if let Some(workspace) = self.project.cargo_workspace() {
             let mut roots = workspace.sources();
             roots.extend(self.application_handlers.clone());
@@ -117,6 +124,7 @@ impl WatchedProject {
 /// Builds each project now and whenever its sources change, until builds are cancelled.
 pub(super) fn run_build_loop(
     projects: Vec<HandlerProject>,
+    purpose: BuildPurpose,
     application_handlers: Option<PathBuf>,
     mut install_dir: DevHandlersDirectory,
     canceller: &BuildCanceller,
@@ -125,7 +133,7 @@ pub(super) fn run_build_loop(
 ) {
     let mut projects: Vec<WatchedProject> = projects
         .into_iter()
-        .map(|project| WatchedProject::new(project, application_handlers.clone()))
+        .map(|project| WatchedProject::new(project, purpose, application_handlers.clone()))
         .collect();
     let mut watcher = SourceDirectoryWatcher::new();
 
@@ -192,6 +200,9 @@ fn build_changed(
             let decision = project.sources.scan_after_build(finished, is_own_build);
             project.apply_decision(decision, events);
         }
+
+        // The build may have included further files.
+        projects[index].update_source_roots();
     }
 }
 
@@ -210,10 +221,10 @@ fn build_and_install(
     });
     watched.needs_build = false;
     watched.rebuild_at = None;
-    watched.follow_path_dependencies();
+    watched.update_source_roots();
 
     let started = clock::monotonic();
-    let built = watched.project.build(canceller);
+    let built = watched.project.build(watched.purpose, canceller);
     let ended_at = clock::monotonic();
     let build_ms = micros_to_millis(ended_at.duration_since(started).as_micros() as u64);
 

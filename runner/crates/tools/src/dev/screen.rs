@@ -7,6 +7,7 @@ use hourhand_admin::json::job_out::micros_to_millis;
 use hourhand_commands::local::report::{OutcomeReasonAndDelay, describe_outcome, reason_and_delay};
 use hourhand_commands::local::truncate_line;
 use hourhand_commands::print::output::{StdoutPrinter, escape_line};
+use hourhand_core::call_stack;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_sandbox::JobLog;
 use hourhand_store::Settlement;
@@ -337,6 +338,9 @@ impl<'a> DevEventPrinter<'a> {
         }
         if let Some(result) = result {
             text.push_str(&format!(": {}", truncate_line(&result, RESULT_CHARS_MAX)));
+        }
+        for call in call_stack::calls(message.unwrap_or_default()) {
+            text.push_str(&format!("\n    in {}", escape_line(call)));
         }
         self.print_line(&text, &value);
     }

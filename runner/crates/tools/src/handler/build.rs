@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
+use hourhand_commands::local::cargo::BuildPurpose;
 use hourhand_commands::local::load::ModuleAndManifestPaths;
 use hourhand_commands::local::modules::build_or_find;
 use hourhand_commands::print::output::{escape_line, print_note};
@@ -47,7 +48,7 @@ pub(super) fn run(
 
     let mut artifacts = Vec::new();
     for project in &projects {
-        artifacts.extend(build_or_find(project)?);
+        artifacts.extend(build_or_find(project, BuildPurpose::Release)?);
     }
     artifacts.sort();
     artifacts.dedup();

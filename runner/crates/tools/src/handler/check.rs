@@ -5,6 +5,7 @@ use std::path::Path;
 use hourhand_admin::json::grants_out::{HandlerGrantsOut, HandlerLimitsOut, summarize_grants};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
+use hourhand_commands::local::cargo::BuildPurpose;
 use hourhand_commands::local::load::ModuleAndManifestPaths;
 use hourhand_commands::local::modules::build_or_find;
 use hourhand_commands::print::output::{StdoutPrinter, escape_line, print_note};
@@ -210,7 +211,10 @@ pub(super) fn run(context: &mut CommandContext, path: &Path) -> Result<ExitCode,
     let mut checker = ModuleChecker::default();
     let mut exit_code = ExitCode::Done;
 
-    for (index, artifact) in build_or_find(path)?.iter().enumerate() {
+    for (index, artifact) in build_or_find(path, BuildPurpose::Release)?
+        .iter()
+        .enumerate()
+    {
         if index > 0 && !context.out.is_json() {
             context.out.line("");
         }

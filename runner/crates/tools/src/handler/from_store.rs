@@ -223,7 +223,7 @@ async fn list_handlers(
         }),
         ..HandlerRegistryConfig::new(dir)
     };
-    let sandbox = load::single_job_sandbox(cache_dir, operator, None)?;
+    let sandbox = load::single_job_sandbox(cache_dir, operator)?;
     let registry = HandlerRegistry::for_releases(config, sandbox);
     released::serve_release(&registry, &*store, settings, canaries.releases.current()).await?;
 

@@ -9,10 +9,13 @@ use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::listing;
+use hourhand_commands::local::load::single_job_config;
 use hourhand_commands::local::load::start_registry;
 use hourhand_commands::print::output::{escape_line, print_note};
 use hourhand_commands::print::table::TextTable;
 use hourhand_config::HandlerDirs;
+use hourhand_core::names::Name;
+use hourhand_handlers::patterns;
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_handlers::{
     HandlerRegistryConfig, HandlerVersionCache, HandlersSnapshot, IgnoredFile, VersionPinStatus,
@@ -43,7 +46,8 @@ pub(super) async fn run(context: &mut CommandContext) -> Result<ExitCode, Action
         versions,
         ..HandlerRegistryConfig::new(dir)
     };
-    let (registry, _sandbox) = start_registry(config, cache_dir, settings, None).await?;
+    let (registry, _sandbox) =
+        start_registry(config, single_job_config(cache_dir, settings)).await?;
 
     let fleet = BestEffortFleetReader::connect_or_offline(context).await;
     if let Some(canaries) = &fleet.canaries {
@@ -126,7 +130,7 @@ fn handlers_table(snapshot: &HandlersSnapshot, origin_label: &str) -> TextTable 
             .map(|pin| describe_pin(pin, origin_label));
 
         table.add_row([
-            handler.kind.clone(),
+            Name::new(&handler.kind).map_or(handler.kind.clone(), |kind| patterns::format(&kind)),
             format!("{}{steps}{renamed}", handler.status),
             file,
             sha256.chars().take(SHORT_HASH_DIGITS).collect(),

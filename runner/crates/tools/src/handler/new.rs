@@ -1,8 +1,8 @@
 //! `handler new`: creates a project for a new handler.
 
 pub(crate) mod language;
-mod member;
-mod names;
+pub(crate) mod member;
+pub(crate) mod names;
 pub(crate) mod packages;
 mod template;
 

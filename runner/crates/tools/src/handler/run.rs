@@ -9,6 +9,7 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::input::args::parse_meta;
 use hourhand_commands::input::payload;
+use hourhand_commands::local::cargo::BuildPurpose;
 use hourhand_commands::local::databases::TrialDatabaseArgs;
 use hourhand_commands::local::load::{LoadedHandlers, ModuleAndManifestPaths, check_module};
 use hourhand_commands::local::modules::build_or_find;
@@ -77,6 +78,9 @@ pub struct RunHandlerArgs {
     /// Answers for the children of this call, such as labels=[{"result":7},{"error":"no"}]; may be given several times
     #[arg(long, value_name = "NAME=JSON", value_parser = parse_meta)]
     call: Vec<(String, String)>,
+    /// Build Rust handlers exactly as `handler build` ships them [default: an incremental build, with files and lines in call stacks]
+    #[arg(long)]
+    release: bool,
     #[command(flatten)]
     databases: TrialDatabaseArgs,
 }
@@ -117,7 +121,7 @@ pub(super) async fn run(
 /// The module with the manifest of `--manifest`, or else each module with its own manifests.
 fn find_artifacts(args: &RunHandlerArgs) -> Result<Vec<ModuleAndManifestPaths>, ActionError> {
     let artifacts = match &args.manifest {
-        None => build_or_find(&args.file)?,
+        None => build_or_find(&args.file, BuildPurpose::from_flag(args.release))?,
         Some(_) if args.file.is_dir() => {
             return Err(flag_error(
                 "--manifest",

@@ -42,7 +42,7 @@ pub(super) fn run(
         .map_err(|error| ActionError::usage(format!("cannot read {engine_path}: {error}")))?;
     let cache_dir =
         hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
-    let sandbox = load::single_job_sandbox(cache_dir.clone(), context.layers.operator(), None)?;
+    let sandbox = load::single_job_sandbox(cache_dir.clone(), context.layers.operator())?;
     let program = read_program(sandbox.memory_bytes_max())?;
 
     let to_action_error = |error| match error {

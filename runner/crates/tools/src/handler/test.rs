@@ -11,6 +11,7 @@ use clap::Args;
 use compare::{ExpectationMismatch, find_mismatches};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
+use hourhand_commands::local::cargo::BuildPurpose;
 use hourhand_commands::local::cargo::{CargoPackage, CargoWorkspace};
 use hourhand_commands::local::databases::{RealDatabases, TrialDatabaseArgs};
 use hourhand_commands::local::load::LoadedHandlers;
@@ -39,6 +40,9 @@ pub struct TestHandlerArgs {
     /// Write the results into the cases as expected results
     #[arg(long)]
     bless: bool,
+    /// Build Rust handlers exactly as `handler build` ships them [default: an incremental build, with files and lines in call stacks]
+    #[arg(long)]
+    release: bool,
     #[command(flatten)]
     databases: TrialDatabaseArgs,
 }
@@ -72,7 +76,7 @@ pub(super) async fn run(
     // Reads the cases first, as a build may take minutes.
     let workspace = HandlerProject::find(&path).and_then(|project| project.cargo_workspace());
     let suites = read_suites(&path, workspace.as_ref(), args)?;
-    let all_artifacts = build_or_find(&path)?;
+    let all_artifacts = build_or_find(&path, BuildPurpose::from_flag(args.release))?;
 
     let mut loaded_by_suite = Vec::new();
     for suite in &suites {
@@ -329,6 +333,9 @@ fn print_failure(out: &mut StdoutPrinter, result: &TestCaseResult) {
         ));
     }
 
+    for (label, call) in report::outcome_stack_fields(&result.trial.outcome) {
+        out.line(&format!("  {label:10} {call}"));
+    }
     for line in result.trial.log.lines() {
         out.line(&format!("  {:10} {}", "log", escape_line(line)));
     }

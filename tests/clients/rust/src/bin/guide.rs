@@ -1,6 +1,6 @@
 //! The code of `docs/guide/rust-application.md` and `receiver-rust.md`. A test compares it with the pages.
 
-mod types {
+mod jobs_types {
     use hourhand_jobs::Job;
     use serde::{Deserialize, Serialize};
 
@@ -12,11 +12,11 @@ mod types {
 }
 
 mod checkout {
-    use crate::types;
+    use crate::jobs_types;
 
     use hourhand_jobs::outbox::Outbox;
     use hourhand_jobs::{Dialect, Job, minutes};
-    use types::CloseOrder;
+    use jobs_types::CloseOrder;
 
     const OUTBOX: Outbox = Outbox::new(Dialect::Postgres);
 
@@ -67,7 +67,7 @@ mod checkout {
 }
 
 mod support {
-    use crate::types::CloseOrder;
+    use crate::jobs_types::CloseOrder;
 
     use hourhand_jobs::client::Client;
     use hourhand_jobs::{Job, seconds};
@@ -80,7 +80,7 @@ mod support {
 }
 
 mod jobs {
-    use crate::types::CloseOrder;
+    use crate::jobs_types::CloseOrder;
 
     use hourhand_jobs::receiver::{JobContext, Receiver};
     use sqlx::PgPool;
@@ -109,7 +109,7 @@ use hourhand_jobs::client::Client;
 use hourhand_jobs::receiver::JobContext;
 use sqlx::PgPool;
 use support::close_now;
-use types::CloseOrder;
+use jobs_types::CloseOrder;
 
 #[derive(hourhand_jobs::Job)]
 #[job(kind = "app.charge_fee")]

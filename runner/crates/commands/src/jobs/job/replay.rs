@@ -33,6 +33,7 @@ use crate::local::modules::with_its_manifests;
 use crate::local::project::HandlerProject;
 use crate::local::released;
 use crate::print::output::{StdoutPrinter, escape_line, print_note};
+use crate::print::show::stack_fields;
 
 /// Arguments of `job replay`.
 #[derive(Debug, Args)]
@@ -73,6 +74,8 @@ struct ReplayOut<'a> {
     left_out: &'a [String],
     /// Inputs that the replay asked for and the journal does not have.
     missing: Vec<String>,
+    /// The environment variables whose values differ from the recorded ones.
+    changed_variables: BTreeSet<&'a str>,
     log: String,
 }
 
@@ -388,6 +391,7 @@ impl ReplayComparison<'_> {
             replayed: ReplayAttemptSummaryOut::from(&self.replayed.outputs),
             left_out: &self.recorded.left_out,
             missing: self.missing_inputs(),
+            changed_variables: self.recorded.changed_variables(self.replayed),
             log: self.log.text(),
         }
     }
@@ -425,6 +429,15 @@ impl ReplayComparison<'_> {
             "replayed  {}{other_version}",
             escape_line(&self.replayed.outputs.summary())
         ));
+        let message = self.replayed.outputs.message.as_deref();
+        out.fields(9, stack_fields(message.unwrap_or_default()));
+        for name in self.recorded.changed_variables(self.replayed) {
+            out.line(&format!(
+                "warning: {} differs from the recorded attempt: set it as on the runner, and list it in [ceiling] env",
+                escape_line(name)
+            ));
+        }
+
         match self.difference() {
             None => out.line("both did the same"),
             Some(difference) => {

@@ -47,7 +47,7 @@ pub(super) fn pair_with_each(
     Ok(pairs)
 }
 
-fn list_manifests(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list_manifests(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut manifests = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name().to_string_lossy().into_owned();

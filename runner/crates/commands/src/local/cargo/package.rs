@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use hourhand_handlers::manifest;
+use hourhand_util::text::decode_text;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -11,7 +13,7 @@ use crate::local::load::ModuleAndManifestPaths;
 /// A member of a workspace.
 #[derive(Debug, Deserialize)]
 pub struct CargoPackage {
-    pub(super) id: String,
+    pub(in crate::local) id: String,
     /// Its name.
     pub name: String,
     /// Its direct dependencies.
@@ -90,6 +92,25 @@ impl CargoPackage {
             )),
             None => manifests::pair_with_each(module, &manifests_dir),
         }
+    }
+
+    /// Reads its manifests, so that a mistake in one shows before a long build.
+    pub(in crate::local) fn check_manifests(&self) -> Result<(), String> {
+        let mut files = match self.metadata["hourhand"]["manifests"].as_str() {
+            Some(dir) => manifests::list_manifests(&self.dir().join(dir)).unwrap_or_default(),
+            None => Vec::new(),
+        };
+        let names = self.target_names("cdylib").chain(self.target_names("bin"));
+        files.extend(names.map(|name| self.dir().join(format!("{name}.toml"))));
+
+        for file in files {
+            // The load reports a file that can't be read.
+            if let Ok(Ok(text)) = std::fs::read(&file).map(|bytes| decode_text(&bytes)) {
+                manifest::parse(&file.display().to_string(), &text)
+                    .map_err(|errors| errors.to_string())?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn is_marked(&self) -> bool {

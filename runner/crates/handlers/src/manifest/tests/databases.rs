@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand_sql::{DatabaseSettings, DatabaseUrl, UrlSource};
+use hourhand_sql::{DatabaseAccess, DatabaseSettings, DatabaseUrl, UrlSource};
 use hourhand_util::secret_source::SecretSource;
 
 use super::*;
@@ -218,5 +218,30 @@ fn only_a_runner_needs_the_database_and_gets_its_settings() {
                 .iter()
                 .all(|grant| grant.settings.is_none())
         );
+    }
+}
+
+#[test]
+fn code_lowers_its_access_and_never_raises_it() {
+    use DatabaseAccess::{Autocommit, Read, Write};
+
+    let manifest = parse_valid("allow.sql = { shop = 'write', reports = 'read' }");
+    for (wanted, granted) in [
+        (Write, "reports=read shop=write"),
+        (Autocommit, "reports=read shop=autocommit"),
+        (Read, "reports=read shop=read"),
+    ] {
+        let module = module_metadata(RequestedGrants {
+            sql: Some(wanted),
+            ..RequestedGrants::default()
+        });
+        let effective = effective_settings(
+            &name("k"),
+            Some(&module),
+            Some(&manifest),
+            &operator(TWO_DATABASES),
+        );
+
+        assert_eq!(describe_sql_grants(&effective.unwrap()), granted);
     }
 }

@@ -140,3 +140,51 @@ fn a_replay_needs_no_certificate_and_the_handler_gets_none_to_read() {
     let forbidden = operator("[secrets]\na = { env = 'SECRET_A' }\n[ceiling.allow]\nsecrets = []");
     assert_eq!(effective_for(manifest, &forbidden).grants.certificates, []);
 }
+
+const FROM_VARIABLE: &str =
+    "[allow]\nhttp = [{ env = 'API' }]\nsecrets.a = { to = { env = 'API' }, header = 'x-key' }";
+
+fn operator_with_api(ceiling: &str, url: Option<&str>) -> RuntimeOperatorSettings {
+    let mut operator = operator(&format!("secrets.a.env = 'SECRET_A'\n[ceiling]\n{ceiling}"));
+    operator
+        .environment
+        .extend(url.map(|url| ("API".to_owned(), url.to_owned())));
+    operator
+}
+
+#[test]
+fn one_variable_gives_the_address_its_grant_and_the_target_of_its_secret() {
+    let url = "https://a.b.c/v2";
+    let server = OriginPattern::parse(ONE_HOST).unwrap();
+
+    let grants = effective_for(
+        FROM_VARIABLE,
+        &operator_with_api("env = ['API']", Some(url)),
+    )
+    .grants;
+    assert_eq!(grants.env, [("API".to_owned(), url.to_owned())]);
+    assert_eq!(grants.secrets[0].injections[0].to, server);
+    assert_eq!(grants.http.allow, [server]);
+
+    let elsewhere = operator_with_api("env = ['API']\nallow.http = ['https://other']", Some(url));
+    assert_eq!(
+        effective_for(FROM_VARIABLE, &elsewhere).grants.http.allow,
+        []
+    );
+}
+
+#[test]
+fn a_handler_does_not_load_until_its_variable_has_a_url() {
+    for (ceiling, url, expected) in [
+        ("", None, "[ceiling] env in hourhand.toml lists, got API"),
+        ("env = ['API']", None, "which is not set"),
+        ("env = ['API']", Some("https://*"), "allow.http: API: "),
+    ] {
+        let manifest = parse_valid(FROM_VARIABLE);
+        let operator = operator_with_api(ceiling, url);
+        let problems =
+            effective_settings(&name("k"), None, Some(&manifest), &operator).unwrap_err();
+
+        assert!(problems.to_string().contains(expected), "{problems}");
+    }
+}

@@ -97,19 +97,27 @@ pub struct HttpAllowSettings {
 }
 
 impl HttpAllowSettings {
-    /// Reads it from `[allow]` or `[ceiling.allow]`.
+    /// Reads it from `[ceiling.allow]`.
     pub fn read(allow: &TomlTableReader<'_>) -> Self {
         let targets = allow.take("http", |item| {
-            item.list(
-                "a list of targets such as [\"https://api.example.com\"]",
-                |entry| {
-                    entry.parsed(
-                        "a target such as \"https://api.example.com\"",
-                        OriginPattern::parse,
-                    )
-                },
-            )
+            item.list(Self::EXPECTED_TARGETS, Self::read_target)
         });
+        Self::with_targets(allow, targets)
+    }
+
+    /// What the key `http` takes, for messages.
+    pub const EXPECTED_TARGETS: &str = "a list of targets such as [\"https://api.example.com\"]";
+
+    /// Reads a target in quotes.
+    pub fn read_target(item: LocatedTomlValue<'_>) -> Option<OriginPattern> {
+        item.parsed(
+            "a target such as \"https://api.example.com\"",
+            OriginPattern::parse,
+        )
+    }
+
+    /// Reads the limits for these targets.
+    pub fn with_targets(allow: &TomlTableReader<'_>, targets: Option<Vec<OriginPattern>>) -> Self {
         let limits = allow.take("http_limits", Self::read_limits);
 
         Self {

@@ -59,17 +59,30 @@ impl SqlAllowSettings {
         }
     }
 
-    /// What this rule of a manifest grants under the operator's `ceiling`, ordered by name.
+    /// What this rule of a manifest grants under the operator's `ceiling`, ordered by name. `requested` is the most that the
+    /// handler's code wants.
     ///
     /// Access above the ceiling becomes `read`. It never becomes `autocommit`: a handler that was written for one
     /// transaction would then leave half of its writes, and repeat them.
     pub fn grant(
         &self,
         ceiling: &Self,
+        requested: Option<DatabaseAccess>,
         narrower: &mut GrantNarrower<'_>,
     ) -> Vec<(&Name, DatabaseAccess)> {
+        let highest = self
+            .databases
+            .iter()
+            .flat_map(BTreeMap::values)
+            .max()
+            .copied();
+        if let Some(access) = requested.filter(|_| requested > highest) {
+            narrower.note_ungranted("allow.sql", &format!("\"{access}\""));
+        }
+
         let mut granted = Vec::new();
         for (name, &access) in self.databases.iter().flatten() {
+            let access = requested.map_or(access, |requested| requested.min(access));
             let access_max = match &ceiling.databases {
                 Some(allowed) => allowed.get(name).copied(),
                 None => Some(DatabaseAccess::Write),

@@ -12,13 +12,13 @@ use crate::new_files::CreatedFilesGuard;
 use crate::rust_sdk::{RUST_SDK_DIR, is_sdk_dir, rust_sdk_files};
 
 /// The value after `hourhand-sdk = ` in the member's Cargo.toml.
-pub(super) const SDK_DEPENDENCY: &str = r#"{ workspace = true, features = ["log"] }"#;
+pub(crate) const SDK_DEPENDENCY: &str = r#"{ workspace = true, features = ["log"] }"#;
 
 const PROFILE: &str = include_str!("../../../templates/member/profile.toml.txt");
 const WASM_FLAGS: &str = include_str!("../../../templates/rust/flags.toml.txt");
 
 /// The changes at the root of the workspace.
-pub(super) struct WorkspaceChanges {
+pub(crate) struct WorkspaceChanges {
     root: PathBuf,
     manifest: CargoFile,
     config: CargoFile,
@@ -27,7 +27,7 @@ pub(super) struct WorkspaceChanges {
 
 impl WorkspaceChanges {
     /// The changes for a new crate of this name in `dir`. Nothing is written yet.
-    pub(super) fn plan(crate_name: &str, dir: &Path) -> Result<Self, ActionError> {
+    pub(crate) fn plan(crate_name: &str, dir: &Path) -> Result<Self, ActionError> {
         let (workspace, member_path) = locate_member(dir)?;
         check_is_free(&workspace, crate_name, &member_path)?;
 
@@ -72,8 +72,31 @@ impl WorkspaceChanges {
         })
     }
 
+    /// Also adds a member for job types, which needs `hourhand-jobs` from the same source as the SDK.
+    pub(crate) fn with_types_crate(mut self, name: &str) -> Result<Self, ActionError> {
+        let workspace = CargoWorkspace::read(&self.root).map_err(ActionError::usage)?;
+        check_is_free(&workspace, name, name)?;
+        self.manifest.add_member(name);
+
+        let dependency = |name| self.manifest.get(&["workspace", "dependencies", name]);
+        if dependency("hourhand-jobs").is_none()
+            && let Some(mut source) = dependency("hourhand-sdk")
+                .and_then(|sdk| sdk.as_inline_table())
+                .cloned()
+        {
+            source.remove("features");
+            if let Some(path) = source.get_mut("path") {
+                *path = format!("{}/jobs", path.as_str().unwrap_or_default()).into();
+            }
+            source.fmt();
+            self.manifest
+                .add_workspace_dependency("hourhand-jobs", source.into());
+        }
+        Ok(self)
+    }
+
     /// Returns the paths that it has written.
-    pub(super) fn apply(self) -> Result<Vec<PathBuf>, ActionError> {
+    pub(crate) fn apply(self) -> Result<Vec<PathBuf>, ActionError> {
         let mut written = Vec::new();
         let mut sdk_files = Vec::new();
         if self.needs_sdk_copy {

@@ -4,10 +4,10 @@ use hourhand_core::names::Name;
 
 /// The names of a new handler.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct NewHandlerNames {
-    pub(super) kind: String,
+pub(crate) struct NewHandlerNames {
+    pub(crate) kind: String,
     /// The kind as an identifier, for the crate, the function and the module.
-    pub(super) identifier: String,
+    pub(crate) identifier: String,
 }
 
 /// Longest identifier, as file names are limited.
@@ -106,7 +106,7 @@ impl NewHandlerNames {
     ///
     /// # Errors
     /// When the name is reserved in a handlers directory, or too long.
-    pub(super) fn for_kind(kind: &Name) -> Result<Self, String> {
+    pub(crate) fn for_kind(kind: &Name) -> Result<Self, String> {
         let kind = kind.as_str();
         if kind.ends_with(".next") || kind == "schedules" {
             return Err(format!(
@@ -144,7 +144,7 @@ impl NewHandlerNames {
         })
     }
 
-    pub(super) fn identifier_is_kind(&self) -> bool {
+    pub(crate) fn identifier_is_kind(&self) -> bool {
         self.kind == self.identifier
     }
 }

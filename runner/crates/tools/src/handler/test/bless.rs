@@ -5,6 +5,7 @@ use std::fmt::Write;
 use hourhand_commands::local::report::{OutcomeReasonAndDelay, child_to_json, reason_and_delay};
 use hourhand_commands::local::trial::LocalTrialResult;
 use hourhand_commands::local::{content, format_exact_duration, state};
+use hourhand_core::call_stack;
 use hourhand_core::job::NewJob;
 use serde_json::Value;
 
@@ -90,7 +91,8 @@ fn render_expect_table(case: &HandlerTestCase, trial: &LocalTrialResult) -> Stri
     if let Some(reason) = reason {
         add_entry("reason", toml_string(reason));
     }
-    if let Some(message) = message {
+    // Lines and inlining change with each build.
+    if let Some(message) = message.map(call_stack::strip) {
         // Keeps a shorter text that still matches.
         let kept = previous
             .message

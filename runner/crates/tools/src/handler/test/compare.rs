@@ -6,6 +6,7 @@ use hourhand_commands::local::report::{
 use hourhand_commands::local::sql_answers::{collapse_whitespace, statement_matches};
 use hourhand_commands::local::trial::LocalTrialResult;
 use hourhand_commands::local::{content, format_exact_duration, state};
+use hourhand_core::call_stack;
 use hourhand_core::job::DueTime;
 use hourhand_util::units;
 use serde::Serialize;
@@ -91,6 +92,7 @@ impl ExpectationChecker<'_> {
 
         if let Some(expected) = &self.expect.message {
             let expected = self.redact(expected);
+            let message = message.map(call_stack::strip);
             if !message.is_some_and(|message| message.contains(&expected)) {
                 let got = message.map_or("none".to_owned(), |message| format!("{message:?}"));
                 self.add_mismatch("message", format!("contains {expected:?}"), got);

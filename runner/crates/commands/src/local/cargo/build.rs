@@ -1,0 +1,188 @@
+//! The commands that build handlers. They set all that a build depends on, so it means the same on every machine.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::{CargoWorkspace, HANDLER_PROFILE, cargo};
+
+pub(super) const TARGET: &str = "wasm32-wasip1";
+const DEVELOPMENT_PROFILE: &str = "hourhand-dev";
+
+/// The profile of handlers in an application's workspace that defines none. `handler new --member` writes the same.
+const HANDLER_SETTINGS: [&str; 6] = [
+    "inherits='release'",
+    "opt-level=3",
+    "debug=false",
+    "lto=true",
+    "codegen-units=1",
+    "panic='abort'",
+];
+
+/// What differs from the shipped profile. Dependencies are built once, so they stay fast and small. Unoptimised code would
+/// be a little quicker to build, but slower to load.
+const DEVELOPMENT_SETTINGS: [&str; 9] = [
+    "opt-level=1",
+    "lto='off'",
+    "codegen-units=256",
+    "incremental=true",
+    "debug='limited'",
+    "strip=false",
+    "package.'*'.opt-level=2",
+    "package.'*'.codegen-units=1",
+    "package.'*'.debug=false",
+];
+
+/// Less optimised code needs more stack. Pages that a job doesn't touch cost nothing.
+const DEVELOPMENT_STACK_BYTES_MIN: u64 = 8 << 20;
+const DEVELOPMENT_STACK_FACTOR: u64 = 4;
+
+/// What a build of Rust handlers is for. Other languages have only one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BuildPurpose {
+    /// The module that runners get.
+    Release,
+    /// An incremental build, with files and lines.
+    Development,
+}
+
+impl BuildPurpose {
+    /// The purpose for a command that has a `--release` flag.
+    pub fn from_flag(is_release: bool) -> Self {
+        if is_release {
+            Self::Release
+        } else {
+            Self::Development
+        }
+    }
+}
+
+impl CargoWorkspace {
+    /// The command that builds for WebAssembly. Without further flags, it builds the default members.
+    pub(in crate::local) fn build_command(&self, purpose: BuildPurpose) -> Command {
+        let mut command = cargo();
+        command.args(["build", "--target", TARGET]);
+
+        // These are meant for native code, and would replace the flags in .cargo/config.toml.
+        for name in [
+            "RUSTFLAGS",
+            "CARGO_ENCODED_RUSTFLAGS",
+            "CARGO_BUILD_RUSTFLAGS",
+        ] {
+            command.env_remove(name);
+        }
+
+        let has_profile = self
+            .root_table("profile")
+            .is_some_and(|profiles| profiles.contains_key(HANDLER_PROFILE));
+        let is_application = self.handler_crates().is_some();
+        if is_application && !has_profile {
+            configure_profile(&mut command, HANDLER_PROFILE, &HANDLER_SETTINGS);
+        }
+        let shipped = if is_application || has_profile {
+            HANDLER_PROFILE
+        } else {
+            "release"
+        };
+
+        match purpose {
+            BuildPurpose::Release => {
+                // Call stacks need the names of functions.
+                configure_profile(&mut command, shipped, &["strip='debuginfo'"]);
+                command.args(["--profile", shipped]);
+            }
+            BuildPurpose::Development => {
+                configure_profile(
+                    &mut command,
+                    DEVELOPMENT_PROFILE,
+                    &[&format!("inherits='{shipped}'")],
+                );
+                configure_profile(&mut command, DEVELOPMENT_PROFILE, &DEVELOPMENT_SETTINGS);
+
+                // Cargo appends these to the flags for the target, and the linker takes the last size.
+                // A JSON list of strings is TOML too.
+                let flags = serde_json::Value::from(development_flags(&self.dir));
+                command.arg(format!(
+                    "--config=target.'cfg(target_family = \"wasm\")'.rustflags={flags}"
+                ));
+                command.args(["--profile", DEVELOPMENT_PROFILE]);
+            }
+        }
+        command
+    }
+}
+
+fn configure_profile(command: &mut Command, profile: &str, settings: &[&str]) {
+    for setting in settings {
+        command.arg(format!("--config=profile.{profile}.{setting}"));
+    }
+}
+
+/// The flags that a build for development adds to those for the target.
+fn development_flags(dir: &Path) -> Vec<String> {
+    let target_flags = configured_flags(dir, &["target", TARGET]);
+
+    // Cargo uses `build.rustflags` only if the target has no flags, and it now has ours.
+    let mut added = match target_flags[..] {
+        [] => configured_flags(dir, &["build"]),
+        _ => Vec::new(),
+    };
+
+    let sizes = target_flags
+        .iter()
+        .chain(&added)
+        .filter_map(|flag| flag.split_once("stack-size=")?.1.parse::<u64>().ok());
+    let bytes = sizes
+        .max()
+        .unwrap_or_default()
+        .saturating_mul(DEVELOPMENT_STACK_FACTOR);
+    added.push(format!(
+        "-Clink-arg=-zstack-size={}",
+        bytes.max(DEVELOPMENT_STACK_BYTES_MIN)
+    ));
+    added
+}
+
+/// The `rustflags` in this table of each .cargo/config.toml in and above `dir`.
+fn configured_flags(dir: &Path, table: &[&str]) -> Vec<String> {
+    let read = |dir: &Path| {
+        let text = std::fs::read_to_string(dir.join(".cargo/config.toml")).ok()?;
+        let config: toml::Value = toml::from_str(&text).ok()?;
+        let table = table
+            .iter()
+            .try_fold(&config, |value, key| value.get(key))?;
+
+        match table.get("rustflags")? {
+            toml::Value::String(flags) => {
+                Some(flags.split_whitespace().map(str::to_owned).collect())
+            }
+            flags => flags.clone().try_into::<Vec<String>>().ok(),
+        }
+    };
+    dir.ancestors().filter_map(read).flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_development_build_has_a_larger_stack_and_keeps_the_other_flags() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join(".cargo")).expect("a directory");
+
+        for (config, expected) in [
+            ("", "-Clink-arg=-zstack-size=8388608"),
+            (
+                "build.rustflags = '--cfg a'",
+                "--cfg a -Clink-arg=-zstack-size=8388608",
+            ),
+            (
+                "build.rustflags = '--cfg a'\ntarget.wasm32-wasip1.rustflags = ['-Clink-arg=-zstack-size=10000000']",
+                "-Clink-arg=-zstack-size=40000000",
+            ),
+        ] {
+            std::fs::write(dir.path().join(".cargo/config.toml"), config).expect("a file");
+            assert_eq!(development_flags(dir.path()).join(" "), expected);
+        }
+    }
+}
