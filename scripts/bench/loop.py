@@ -51,7 +51,7 @@ class Language:
 
 
 SCRIPT_GOALS = {SAVE: (0.1, 2), LOAD: (0.2, 1)}
-# The module of `dev` is a build for development, which no runner gets.
+# The module of `dev` is a development build, which no runner gets.
 RUST = Language(("rust",), ("src/lib.rs",), {SAVE: (0.5, 3)})
 LANGUAGES = {
     "Rust": RUST,

@@ -5,8 +5,8 @@ use ::log::{LevelFilter, Log, Metadata, Record};
 
 use crate::Level;
 
-/// With its `log` feature, the `tracing` crate writes a record with this target whenever code enters or leaves a span.
-const SPAN_ACTIVITY: &str = "tracing::span::active";
+/// The `tracing` crate writes a record with a target that begins like this whenever code enters, leaves or closes a span.
+const SPAN_ACTIVITY: &str = "tracing::span";
 
 struct JobLogger;
 
@@ -19,7 +19,7 @@ pub(crate) fn install() {
 
 impl Log for JobLogger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() != SPAN_ACTIVITY
+        !metadata.target().starts_with(SPAN_ACTIVITY)
     }
 
     fn log(&self, record: &Record<'_>) {

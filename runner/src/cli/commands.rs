@@ -52,11 +52,11 @@ pub(super) enum CliCommand {
         #[arg(long, conflicts_with = "until_idle")]
         observe: bool,
     },
-    /// Set up the application in the working directory to run its own functions as jobs
+    /// Set up the application in the working directory to run jobs: its own functions, or sandboxed Rust handlers
     ///
     /// The command writes the package vendor/hourhand, hourhand.toml, handlers/app.toml and hourhand.env. The last file has a
     /// new secret, and gets a line in .gitignore. For Rust, the package is hourhand-sdk, which the command also excludes
-    /// in a workspace's Cargo.toml.
+    /// in a workspace's Cargo.toml. With --sandbox, it writes two crates in place of handlers/app.toml, and no secret.
     ///
     /// If only hourhand.env is missing, as in a fresh clone, the command writes that file alone. Otherwise,
     /// if one of these files exists with other contents, the command writes nothing and exits with 4.

@@ -46,13 +46,13 @@
 //!
 //! | feature | when to use it |
 //! |---|---|
-//! | `tls-from-app` | The runner's URL is `http`, or your application already uses rustls. The client takes the provider that you have installed, or else the one that your rustls features select. With an `https` URL and no provider, rustls panics when you create the client. |
-//! | `tls-ring` | The URL is `https`, and your application has no provider, or uses ring too. |
+//! | `tls-ring` | The runner's URL is `https`, unless your application uses rustls with aws-lc-rs alone. A provider that you have installed comes first. |
+//! | `tls-from-app` | In that case, and for `http`. The client takes the provider that you have installed, or else the only one that your features of rustls turn on. With an `https` URL and neither, rustls panics when you create the client. |
 
 #[cfg(not(any(feature = "tls-from-app", feature = "tls-ring")))]
 compile_error!(
-    "the feature `client` of hourhand-jobs needs one more feature. Add `tls-ring` if the runner's URL is https and your \
-     application doesn't use rustls. Otherwise add `tls-from-app`"
+    "the `client` feature of hourhand-jobs needs one more feature. If the runner's URL is https, add `tls-ring`, unless your \
+     application uses rustls with aws-lc-rs alone. In that case, and for http, add `tls-from-app`"
 );
 
 mod answers;

@@ -2,10 +2,9 @@
 
 use proc_macro2::{Ident, Literal, Span, TokenStream};
 use quote::{quote, quote_spanned};
-use syn::Type;
 use syn::ext::IdentExt;
 use syn::spanned::Spanned;
-use syn::{Error, Result};
+use syn::{Error, Result, Type};
 
 use crate::settings::{HandlerSettings, check_alias, check_name};
 use crate::signature::HandlerSignature;

@@ -24,6 +24,12 @@ fn tick() {}
 #[handler(max_attempts = 1, timeout = "500ms")]
 fn fails(how: String) { black_box(fail(&how)); }
 
+#[handler(max_attempts = 1, timeout = "500ms", sql = "read")]
+fn queries(ctx: &Context) {
+    let endless = "with recursive n(i) as (select 1 union all select i from n) select count(*) from n";
+    black_box(ctx.sql("shop").scalar::<i64>(endless, ()).is_ok());
+}
+
 #[inline(never)]
 fn fail(how: &str) -> usize {
     match how {
@@ -40,6 +46,8 @@ fn fail(how: &str) -> usize {
 fn logs(ctx: &Context) -> Result<(), Failure> {
     log::debug!("too low");
     log::warn!("key {}\nforged", ctx.secret("key")?);
+    log::info!("about to save ada@example.test");
+    ctx.state().set("customer", &std::collections::BTreeMap::from([("email", "ada@example.test")]))?;
     (0..10_000).for_each(|number| log::info!("line {number}"));
     Ok(())
 }
@@ -85,9 +93,13 @@ fn workspace() -> Hourhand {
         ("loop_jobs/word.txt", "one"),
         (
             "loop_jobs/manifests/loop_jobs.toml",
-            "allow.secrets = ['key']",
+            "record_without = ['/email']\nallow = { secrets = ['key'], state = true, sql.shop = 'read' }",
         ),
-        ("hourhand.toml", "secrets.key.file = 'key'"),
+        (
+            "hourhand.toml",
+            "secrets.key.file = 'key'\ndatabases.shop.url = 'sqlite:shop.db'",
+        ),
+        ("shop.db", ""),
         ("key", "s3cret-of-the-shop"),
     ] {
         fs::write(root.join(path), content).unwrap();
@@ -118,6 +130,7 @@ fn shipped_module_has_call_stacks_and_forwards_its_log(workspace: &Hourhand) {
         "handlers/loop_jobs.toml",
         "hourhand.toml",
         "key",
+        "shop.db",
     ] {
         fs::copy(workspace.dir.path().join(path), here.dir.path().join(path)).unwrap();
     }
@@ -149,6 +162,7 @@ fn shipped_module_has_call_stacks_and_forwards_its_log(workspace: &Hourhand) {
     assert_eq!(lines[0]["message"], "key (secret key)\nforged");
     assert_eq!([&lines[0]["level"], &lines[0]["kind"]], ["WARN", "logs"]);
     assert_eq!(lines[0]["attempt"], 1);
+    assert_eq!(lines[1]["message"], "about to save (hidden)");
     assert!(lines.len() < 1_000, "{} lines", lines.len());
 }
 
@@ -174,6 +188,15 @@ fn dev_has_lines_and_follows_included_files(here: Hourhand) {
             "{ended}"
         );
     }
+
+    let message = &dev.result_of("queries")["message"];
+    assert!(
+        message
+            .as_str()
+            .unwrap()
+            .contains("\n  loop_jobs::queries at "),
+        "{message}"
+    );
 
     edit(&root.join("loop_jobs/word.txt"), "one", "two");
     eventually_within("the edit serves", BUILD, || {
@@ -201,4 +224,22 @@ fn a_build_names_the_dependency_that_cannot_work_and_refuses_a_manifest_at_once(
     let refused = run(&here, "handler build");
     check(&refused, 2, "5000");
     assert!(!text(&refused.stderr).contains("Compiling"), "{refused:?}");
+}
+
+#[test]
+fn init_refuses_what_it_cannot_set_up() {
+    let here = workspace();
+
+    for (flags, code, message) in [
+        ("loop_jobs --database sqlite://app.db", 4, "[databases.app]"),
+        ("other", 4, "hourhand handler new NAME --member"),
+        ("test", 2, "a name that a crate can have"),
+    ] {
+        check(
+            &run(&here, &format!("init --lang rust --sandbox {flags}")),
+            code,
+            message,
+        );
+    }
+    assert!(!here.dir.path().join("hourhand.env").exists());
 }

@@ -11,7 +11,6 @@ use hourhand_harness::inputs::applications::{build_rust_applications, rust_appli
 use hourhand_harness::output::{check, text};
 use hourhand_harness::paths::{repository, scratch};
 use hourhand_harness::servers::database::{Database, DatabaseKind};
-use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::test_store::StoreKind;
 use hourhand_harness::waiting::eventually_within;
 use serde_json::json;

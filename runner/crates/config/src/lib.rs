@@ -109,7 +109,7 @@ pub struct RunnerSettings {
     pub until_idle: bool,
     /// How long finished jobs are kept.
     pub retention: RetentionSettings,
-    /// Whether builds for development get their looser limits. Only `dev` sets it.
+    /// Whether development builds get their looser limits. Only `dev` sets it.
     pub allows_development_builds: bool,
     /// Whether schedules get their jobs. Only `dev` turns it off.
     pub fires_schedules: bool,

@@ -100,6 +100,8 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
                  100"),
             row("name", "NAME", "host:pid", RUN,
                 "Name of this runner in records, lists and alerts, up to 128 bytes"),
+            row("handler_log", "LEVEL", "off", RUN,
+                "Level from which the log lines of handlers also go to the runner's log (off, error, warn, info, debug, trace)"),
             row("cores", "N", "those of the machine, or the cgroup's limit", RUN,
                 "Cores that this runner can count on, 1 to 1024"),
             row("memory_total", "SIZE", "half of the machine's or cgroup's memory", RUN,
@@ -229,8 +231,6 @@ pub static SECTIONS: [SettingsHelpSection; 8] = [
                  hourhand=debug"),
             row("log_format", "FORMAT", "text", ALL_COMMANDS,
                 "Format of log lines: text or json. --json makes it json for `run`, `watch` and `dev`"),
-            row("handler_log", "LEVEL", "off", RUN,
-                "Level from which the log lines of handlers also go to the runner's log (off, error, warn, info, debug, trace)"),
         ],
     },
 ];

@@ -212,9 +212,11 @@ pub fn operator_with_known_secrets(settings: &OperatorSettings) -> RuntimeOperat
 
 /// Like [`resolve_operator`], but without secrets, for a command that runs no jobs.
 pub fn operator_without_secrets(settings: &OperatorSettings) -> RuntimeOperatorSettings {
-    settings
-        .without_secrets(env_variable)
-        .with_canonical_dirs(|dir| std::fs::canonicalize(dir))
+    let operator = RuntimeOperatorSettings {
+        runs_no_jobs: true,
+        ..settings.without_secrets(env_variable)
+    };
+    operator.with_canonical_dirs(|dir| std::fs::canonicalize(dir))
 }
 
 /// The maximum memory of a handler, in bytes, which sizes the sandbox's pool.

@@ -1,8 +1,8 @@
 //! One attempt of a job in a fresh instance, from its start to its outcome.
 
 pub(crate) mod activity;
+mod backtrace;
 pub(crate) mod bindings;
-mod call_stack;
 pub(crate) mod checkpoint;
 pub(crate) mod classify;
 pub(crate) mod command;

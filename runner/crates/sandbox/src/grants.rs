@@ -33,6 +33,8 @@ pub struct Grants {
     pub secrets: Vec<SecretGrant>,
     /// Values that these secrets had before a rotation. Only the scrubber uses them.
     pub former_secrets: Vec<SecretGrant>,
+    /// The tokens in the URLs that it gets from variables. Only the scrubber uses them.
+    pub url_secrets: Vec<SecretGrant>,
     /// Client certificates that the runner presents for the handler.
     pub certificates: Vec<CertificateGrant>,
     /// State that outlives its jobs; `None` without a grant.

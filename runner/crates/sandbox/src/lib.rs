@@ -35,7 +35,7 @@ use self::module::cache::CodeCache;
 use self::module::load::{HandlerEntryPoint, ModuleLoader};
 
 pub use attempt::exceeded_limit::ExceededLimitPolicy;
-pub use attempt::log::{ForwardedAttempt, JobLog};
+pub use attempt::log::{AttemptLogFields, JobLog};
 pub use attempt::run::{GuestJob, SandboxAttemptReport};
 pub use attempt::script::StatementPrepareFailure;
 pub use attempt::stop::{AttemptStopReason, StopSignal};

@@ -48,10 +48,14 @@ impl SecretScrubber {
         let tokens = handlers
             .iter()
             .flat_map(|grants| &grants.webhook)
-            .flat_map(|webhook| webhook.url.query_secrets());
-        let granted = handlers
-            .iter()
-            .flat_map(|grants| grants.secrets.iter().chain(&grants.former_secrets));
+            .flat_map(|webhook| webhook.url.query_secrets("webhook.url"));
+        let granted = handlers.iter().flat_map(|grants| {
+            grants
+                .secrets
+                .iter()
+                .chain(&grants.former_secrets)
+                .chain(&grants.url_secrets)
+        });
         let secrets: Vec<SecretGrant> = granted.cloned().chain(tokens).collect();
         let pointers: Vec<String> = handlers
             .iter()

@@ -7,8 +7,7 @@ use std::fmt;
 use std::io::{IsTerminal, Write};
 
 use hourhand_config::log::{LogFormat, LogSettings, filter_directives};
-use hourhand_core::HANDLER_LOG_TARGET;
-use hourhand_core::clock;
+use hourhand_core::{HANDLER_LOG_TARGET, clock};
 use hourhand_util::terminal::{escaped, escaped_json};
 use hourhand_util::units;
 use tracing::field::Field;

@@ -31,6 +31,7 @@ pub(crate) const APP_MANIFEST: &str = "handlers/app.toml";
 /// The file with the application's environment variables. It has secrets, so git ignores it.
 pub(crate) const ENV_FILE: &str = "hourhand.env";
 
+const DATABASE_VARIABLE: &str = "HOURHAND_DATABASE_URL";
 const DATABASE_SETTINGS: &str = include_str!("../templates/init/database.toml.txt");
 
 /// Flags of `init`.
@@ -55,6 +56,12 @@ pub struct InitArgs {
 
 /// Runs `init` in the working directory.
 pub fn run(context: &mut CommandContext, args: &InitArgs) -> Result<ExitCode, ActionError> {
+    let is_webhook = true;
+    for kind in &args.kinds {
+        patterns::parse(kind, is_webhook)
+            .map_err(|reason| ActionError::usage(format!("--kinds: {reason}")))?;
+    }
+
     let written = match &args.sandbox {
         Some(name) => set_up_sandbox(args, &SandboxCrates::named(name)?)?,
         None => set_up_receiver(args)?,
@@ -90,13 +97,16 @@ fn set_up_sandbox(args: &InitArgs, crates: &SandboxCrates) -> Result<Vec<String>
     let mut settings = include_str!("../templates/sandbox/hourhand.toml.txt").to_owned();
     if let Some(url) = &args.database {
         files.push((ENV_FILE.to_owned(), database_variable(url)?));
-        settings += &with_kinds(DATABASE_SETTINGS, args)?;
+        settings += &with_kinds(DATABASE_SETTINGS, args);
     }
 
     let is_set_up =
         Path::new("hourhand.toml").exists() && Path::new(&crates.name).join("manifests").exists();
     let mut workspace_changes = None;
     if is_set_up {
+        if args.database.is_some() {
+            check_settings_have_database(args, crates)?;
+        }
         print_note("already set up: writing only hourhand.env, if --database is given");
     } else {
         workspace_changes = Some(crates.workspace_changes()?);
@@ -104,8 +114,13 @@ fn set_up_sandbox(args: &InitArgs, crates: &SandboxCrates) -> Result<Vec<String>
         files.extend(crates.files(args.database.is_some()));
     }
 
-    let created = write_missing_files(&mut files, "or name other crates with --sandbox NAME")?;
-    // Each build overwrites these two.
+    let other_remedy = if is_set_up {
+        "or edit it"
+    } else {
+        "or add a crate of handlers with `hourhand handler new NAME --member`"
+    };
+    let created = write_missing_files(&mut files, other_remedy)?;
+    // Each build overwrites the installed module and manifest.
     extend_gitignore(&[&format!("/handlers/{}.*", crates.name)])?;
     let mut written: Vec<String> = files.into_iter().map(|(path, _)| path).collect();
     if let Some(changes) = workspace_changes {
@@ -270,8 +285,8 @@ fn settings_files(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError>
 
     let manifest = include_str!("../templates/init/app.toml.txt");
     Ok(vec![
-        ("hourhand.toml".to_owned(), with_kinds(&settings, args)?),
-        (APP_MANIFEST.to_owned(), with_kinds(manifest, args)?),
+        ("hourhand.toml".to_owned(), with_kinds(&settings, args)),
+        (APP_MANIFEST.to_owned(), with_kinds(manifest, args)),
         (ENV_FILE.to_owned(), variables),
     ])
 }
@@ -283,20 +298,32 @@ fn database_variable(url: &str) -> Result<String, ActionError> {
         .map_err(|reason| ActionError::usage(format!("--database: {reason}")))?;
 
     Ok(format!(
-        "export HOURHAND_DATABASE_URL='{}'\n",
+        "export {DATABASE_VARIABLE}='{}'\n",
         url.replace('\'', r"'\''")
     ))
 }
 
 /// Puts the value of `--kinds` into a template.
-fn with_kinds(template: &str, args: &InitArgs) -> Result<String, ActionError> {
-    let is_webhook = true;
-    for kind in &args.kinds {
-        patterns::parse(kind, is_webhook)
-            .map_err(|reason| ActionError::usage(format!("--kinds: {reason}")))?;
+fn with_kinds(template: &str, args: &InitArgs) -> String {
+    template.replace("{{kinds}}", &format!("{:?}", args.kinds))
+}
+
+/// `init` never edits the settings, so it can't add a database to a workspace that was set up without one.
+fn check_settings_have_database(
+    args: &InitArgs,
+    crates: &SandboxCrates,
+) -> Result<(), ActionError> {
+    let settings = fs::read_to_string("hourhand.toml").unwrap_or_default();
+    if settings.contains(DATABASE_VARIABLE) {
+        return Ok(());
     }
 
-    Ok(template.replace("{{kinds}}", &format!("{:?}", args.kinds)))
+    let name = &crates.name;
+    Err(ActionError::conflict(format!(
+        "hourhand.toml doesn't use {DATABASE_VARIABLE}, so nothing was written. Add `sql = {{ app = \"write\" }}` under [allow] in \
+         {name}/manifests/{name}.toml, add these lines to hourhand.toml, and repeat this command:\n{}",
+        with_kinds(DATABASE_SETTINGS, args).trim_end()
+    )))
 }
 
 /// Swaps the whole directory, so that no module of an older version stays.

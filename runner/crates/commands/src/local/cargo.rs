@@ -115,7 +115,7 @@ impl CargoWorkspace {
         }
         sources.extend(["Cargo.toml", "Cargo.lock", ".cargo"].map(|name| self.root.join(name)));
 
-        let mut included = self.files_of_earlier_builds();
+        let mut included = self.files_in_dep_info();
         included.retain(|file| {
             !file.starts_with(&self.target_directory)
                 && !sources.iter().any(|dir| file.starts_with(dir))
@@ -124,8 +124,8 @@ impl CargoWorkspace {
         sources
     }
 
-    /// The files that cargo lists beside each module. Only there it names those that the code includes from anywhere.
-    fn files_of_earlier_builds(&self) -> Vec<PathBuf> {
+    /// The sources in cargo's dep-info files, which are the only record of the paths of `include_str!`.
+    fn files_in_dep_info(&self) -> Vec<PathBuf> {
         let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
         let profile_dirs = entries(&self.target_directory.join(build::TARGET));
         let lists = profile_dirs

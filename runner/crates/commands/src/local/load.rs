@@ -14,8 +14,9 @@ use hourhand_handlers::{
     Handler, HandlerFileStatus, HandlerRegistry, HandlerRegistryConfig, HandlersSnapshot,
     is_webhook, manifest_beside, served_stem,
 };
-use hourhand_sandbox::is_development_build;
-use hourhand_sandbox::{BACKGROUND_MEMORY_DIVISOR, HandlerFileFormat, Sandbox, SandboxConfig};
+use hourhand_sandbox::{
+    BACKGROUND_MEMORY_DIVISOR, HandlerFileFormat, Sandbox, SandboxConfig, is_development_build,
+};
 use tempfile::TempDir;
 
 use super::TrialInputError;

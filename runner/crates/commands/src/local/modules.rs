@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 
 use hourhand_admin::operate::exit::ActionError;
 
-use super::cargo::BuildPurpose;
-use super::cargo::CargoWorkspace;
+use super::cargo::{BuildPurpose, CargoWorkspace};
 use super::load::ModuleAndManifestPaths;
 use super::project::{BuildCanceller, BuildError, HandlerProject, PROJECT_DESCRIPTION};
 

@@ -13,8 +13,7 @@ use serde_json::Value;
 
 pub use self::stop::BuildCanceller;
 use self::stop::wait_and_reap;
-use super::cargo::BuildPurpose;
-use super::cargo::CargoWorkspace;
+use super::cargo::{BuildPurpose, CargoWorkspace};
 use super::load::ModuleAndManifestPaths;
 
 mod rust;

@@ -12,8 +12,7 @@ use serde_json::{Map, Value, json};
 use super::trial::{LabelledWorkflowStep, LocalTrialResult};
 use super::{content, format_exact_duration, state, truncate_line};
 use crate::print::output::{StdoutPrinter, escape_line};
-use crate::print::show::describe_cpu_usage;
-use crate::print::show::stack_fields;
+use crate::print::show::{describe_cpu_usage, stack_fields};
 
 /// Maximum number of characters of a payload, a statement, a result or a value on a line.
 const CHARS_SHOWN_MAX: usize = 400;

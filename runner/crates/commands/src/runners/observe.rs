@@ -15,8 +15,7 @@ use hourhand_store::store_view::StoreStatsCache;
 use hourhand_store::{KindMinuteCounts, StoreError};
 
 use crate::context::CommandContext;
-use crate::local::load::single_job_config;
-use crate::local::load::{single_job_sandbox, start_registry};
+use crate::local::load::{single_job_config, single_job_sandbox, start_registry};
 use crate::local::released;
 use crate::stop::ShutdownSignals;
 

@@ -12,9 +12,9 @@ use hourhand_core::effects::{JobProgress, StateSnapshot};
 use hourhand_core::job::{Mark, MarkChanges};
 use hourhand_core::names::Name;
 use hourhand_core::steps::{Step, log_heading};
-use hourhand_sandbox::ForwardedAttempt;
 use hourhand_sandbox::{
-    AttemptTrace, HostServiceError, HostServices, JobLog, StopSignal, WorkflowRunHistory,
+    AttemptLogFields, AttemptTrace, HostServiceError, HostServices, JobLog, StopSignal,
+    WorkflowRunHistory,
 };
 use hourhand_store::{ClaimedJob, HandlerStateStore, JournalWrite, Lease, LogWrite};
 use parking_lot::Mutex;
@@ -68,7 +68,7 @@ impl ActiveJob {
         log_bytes: usize,
         state_reader: KeyValueStateReader,
     ) -> Self {
-        let log = JobLog::new(log_bytes).forwarded(|| ForwardedAttempt {
+        let log = JobLog::new(log_bytes).forwarded(|| AttemptLogFields {
             id: claimed.job.id.to_string(),
             kind: claimed.job.kind.to_string(),
             attempt: claimed.attempt,

@@ -2,6 +2,7 @@
 //! that batch, and the batch's last job is the event that wakes the run.
 
 use bytes::Bytes;
+use hourhand_core::call_stack;
 use hourhand_core::job::facts::{META_CALLER, set};
 use hourhand_core::job::{ConcurrencyKey, Job, JobState, JobView, NewJob};
 use hourhand_core::names::{JobId, Name};
@@ -262,7 +263,7 @@ async fn look_up_child_outcome(
             state,
             error: Some(error),
             ..
-        }) => format!("{state}: {}", error.message),
+        }) => format!("{state}: {}", call_stack::strip(&error.message)),
         Some(JobView { state, .. }) => state.to_string(),
     };
     Ok(ChildOutcome::Error(capped(reason, ERROR_BYTES_MAX)))

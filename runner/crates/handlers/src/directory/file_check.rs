@@ -230,7 +230,7 @@ pub(crate) fn refusal_by_name_or_size(
         ))
     } else if len > bytes_max {
         Some(format!(
-            "it is over the module limit of {bytes_max} bytes; build it with strip = true and lto = true"
+            "it is over the module limit of {bytes_max} bytes; build it with strip = \"debuginfo\" and lto = true"
         ))
     } else {
         None

@@ -10,11 +10,10 @@ use hourhand_sandbox::grants::{
 };
 use hourhand_sql::DatabaseGrant;
 
-use super::RequestedTarget;
 use super::effective::GrantResolver;
 use super::{
-    EnvVarSource, Manifest, ManifestGrants, RequestedSecret, RuntimeOperatorSettings,
-    is_printable_ascii,
+    EnvVarSource, Manifest, ManifestGrants, RequestedSecret, RequestedTarget,
+    RuntimeOperatorSettings, is_printable_ascii,
 };
 
 /// Whether a handler gets a secret that its manifest requests.
@@ -34,12 +33,12 @@ impl GrantResolver<'_> {
         let private = limits.private_networks.as_deref().unwrap_or_default();
         let webhook_url = self.resolve_webhook_url(manifest);
         let mut http_rule = allow.http.clone();
+        let mut url_secrets = Vec::new();
         for name in &allow.http_variables {
-            let url = self.resolve_url_variable(name, &manifest.file, "allow.http");
-            http_rule
-                .targets
-                .get_or_insert_default()
-                .extend(url.map(|url| url.origin));
+            if let Some(url) = self.resolve_url_variable(name, &manifest.file, "allow.http") {
+                url_secrets.extend(url.query_secrets(name));
+                http_rule.targets.get_or_insert_default().push(url.origin);
+            }
         }
         if let Some(url) = &webhook_url {
             http_rule.targets = Some(vec![url.origin.clone()]);
@@ -66,6 +65,7 @@ impl GrantResolver<'_> {
             env,
             secrets,
             former_secrets: Vec::new(),
+            url_secrets,
             certificates,
             state: allow
                 .state

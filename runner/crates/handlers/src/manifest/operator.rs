@@ -94,6 +94,8 @@ pub struct RuntimeOperatorSettings {
     pub databases: BTreeMap<Name, Arc<DatabaseSettings>>,
     /// For tests and checks of handlers: a database need not be in `databases`, and no grant has its settings.
     pub is_offline: bool,
+    /// For a command that only checks handlers: a variable with a URL need not be set.
+    pub runs_no_jobs: bool,
     /// Whether the handlers come from the store.
     pub is_for_releases: bool,
     /// For a version that a deploy has accepted before: a variable that it read during its build only causes a note.

@@ -3,8 +3,7 @@
 use hourhand_sandbox::grants::{HttpScheme, OriginPattern, intersect_grants};
 use hourhand_util::document::LocatedTomlValue;
 
-use super::{RequestedHeader, RequestedTarget};
-use super::{RequestedSecret, is_printable_ascii, missing_keys};
+use super::{RequestedHeader, RequestedSecret, RequestedTarget, is_printable_ascii, missing_keys};
 
 /// The longest name of a header, and the longest format of its value, in bytes.
 const HEADER_BYTES_MAX: usize = 256;

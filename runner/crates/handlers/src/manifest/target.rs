@@ -9,6 +9,8 @@ use super::{RuntimeOperatorSettings, read_variable_name};
 /// Stands for a URL whose variable is not set. No name in this zone resolves.
 pub(super) const UNSET_URL: &str = "http://unset.invalid/";
 
+pub(super) const EXPECTED_URL: &str = "a URL in quotes, or { env = \"NAME\" }";
+
 /// An entry of `allow.http`, or the `to` of a secret.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RequestedTarget {
@@ -38,15 +40,13 @@ impl RequestedTarget {
 
 /// Reads `{ env = "NAME" }`.
 pub(super) fn read_url_variable(item: LocatedTomlValue<'_>) -> Option<String> {
-    const EXPECTED: &str = "a URL in quotes, or { env = \"NAME\" }";
-
-    let keys = item.table_reader(EXPECTED)?;
+    let keys = item.table_reader(EXPECTED_URL)?;
     let name = keys.take("env", read_variable_name);
     let has_env = keys.contains("env");
     keys.report_unknown_keys();
 
     if !has_env {
-        return item.report_error(&format!("expected {EXPECTED}, got no env"));
+        return item.report_error(&format!("expected {EXPECTED_URL}, got no env"));
     }
     name
 }
@@ -65,10 +65,13 @@ impl GrantResolver<'_> {
             secrets,
             uses_placeholders,
             is_offline,
+            runs_no_jobs,
             ..
         } = self.operator;
-        let runs_no_jobs =
-            *uses_placeholders || *is_offline || secrets.values().any(Option::is_none);
+        let may_be_unset = *runs_no_jobs
+            || *uses_placeholders
+            || *is_offline
+            || secrets.values().any(Option::is_none);
 
         let url = match environment.get(name) {
             Some(text) => {
@@ -77,7 +80,7 @@ impl GrantResolver<'_> {
             None if !limits.env.contains(name) && !uses_placeholders => Err(format!(
                 "expected a variable that [ceiling] env in hourhand.toml lists, got {name}: add it there"
             )),
-            None if runs_no_jobs => {
+            None if may_be_unset => {
                 self.narrower.note(&format!(
                     "{key}: {name} is not set here, and a runner needs it"
                 ));

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 
 use super::effective::GrantResolver;
 use super::granted::{SecretGrantDecision, is_excluded};
-use super::target::{RequestedTarget, UNSET_URL, read_url_variable};
+use super::target::{EXPECTED_URL, RequestedTarget, UNSET_URL, read_url_variable};
 use super::{CONCURRENCY_MAX, Manifest, RequestedSecret, is_printable_ascii, missing_keys, secret};
 
 /// The private networks that a webhook reaches unless the operator lists some. Link-local addresses are left out, because
@@ -92,7 +92,7 @@ fn read_url(item: LocatedTomlValue<'_>) -> Option<WebhookUrlSource> {
     if item.is_table() {
         return read_url_variable(item).map(WebhookUrlSource::Variable);
     }
-    item.parsed("a URL in quotes, or { env = \"NAME\" }", WebhookUrl::parse)
+    item.parsed(EXPECTED_URL, WebhookUrl::parse)
         .map(WebhookUrlSource::Literal)
 }
 

@@ -31,14 +31,11 @@ impl SpentSchedulePeriods {
         Some(slot)
     }
 
-    /// Whether this slot fell due without a runner, and was not caught up on: it lies between two periods.
+    /// Whether this slot fell due without a runner, and was not caught up on by the update at `looked_ms`.
     /// False before the first period, when the schedule may not have existed.
-    pub fn was_missed(&self, slot: u64) -> bool {
-        let mut gaps = self
-            .0
-            .array_windows()
-            .map(|[(_, to), (from, _)]| to + 1..*from);
-        gaps.any(|gap| gap.contains(&slot))
+    pub fn was_missed(&self, slot: u64, looked_ms: u64) -> bool {
+        let is_known = |(from, _): &(u64, u64)| (*from..=looked_ms).contains(&slot);
+        self.0.first().is_some_and(is_known) && !self.contains(slot)
     }
 
     pub(super) fn contains(&self, slot: u64) -> bool {
@@ -90,12 +87,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_slots_between_two_periods_were_missed() {
+    fn only_unspent_slots_between_the_first_period_and_the_last_update_were_missed() {
         let periods = SpentSchedulePeriods(vec![(100, 200), (400, 500)]);
 
-        let slots = [99, 100, 200, 201, 399, 400, 500, 501];
-        let missed = slots.into_iter().filter(|slot| periods.was_missed(*slot));
+        let slots = [99, 100, 200, 201, 399, 400, 500, 600, 601];
+        let missed = slots
+            .into_iter()
+            .filter(|slot| periods.was_missed(*slot, 600));
 
-        assert_eq!(Vec::from_iter(missed), [201, 399]);
+        assert_eq!(Vec::from_iter(missed), [201, 399, 600]);
     }
 }

@@ -5,7 +5,7 @@ use hourhand_sandbox::SqlScript;
 use crate::manifest::Manifest;
 
 const STRIPPED: &str = "the module's section hourhand.handlers was stripped, so it has lost its kinds and all settings in its code, such \
-    as max_attempts, timeout, cron and steps. Deploy the module as it was built (strip = true in Cargo's profile is safe), or keep \
+    as max_attempts, timeout, cron and steps. Deploy the module as it was built (strip = \"debuginfo\" in Cargo's profile is safe), or keep \
     the sections hourhand.handlers and component-type";
 const NO_REQUIRE_OUTCOME: &str = "webhook: expected require_outcome, got none. Set it to true if your application answers with the \
     header Hourhand-Outcome, as Hourhand's receivers do: then only that header completes a job. Set it to false if the server \

@@ -47,7 +47,7 @@ pub(crate) async fn stop_or_yield(state: &mut GuestInstanceData) -> Result<()> {
 }
 
 /// Ends a guest's wait with a trap at its deadline. Only a trap has a call stack: a dropped future has none.
-pub(super) async fn interrupt_at_deadline<T>(
+pub(crate) async fn interrupt_at_deadline<T>(
     attempt_clock: &AttemptClock,
     wait: impl Future<Output = Result<T>>,
 ) -> Result<T> {

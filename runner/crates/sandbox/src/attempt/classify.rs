@@ -4,13 +4,14 @@
 //! Decisions use the types of errors, not their texts: a backtrace contains names that the module chose.
 
 use bytes::Bytes;
+use hourhand_core::call_stack;
 use hourhand_core::outcome::{FailureReason, MESSAGE_BYTES_MAX, SandboxOutcome};
 use wasmtime::{PoolConcurrencyLimitError, Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
+use super::backtrace;
 use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::Failure;
-use super::call_stack;
 use super::command;
 use super::direct::GuestCopyLimitError;
 use super::error_cause::cause_beginning_with;
@@ -67,7 +68,7 @@ pub(crate) fn attempt_outcome(
     let calls = match &ended {
         // A program that exits has ended on purpose.
         GuestCallEnd::Returned(Err(error)) if !error.is::<I32Exit>() => {
-            call_stack::describe(error, &state.module)
+            backtrace::describe(error, &state.module)
         }
         _ => Vec::new(),
     };
@@ -125,7 +126,7 @@ pub(crate) fn attempt_outcome(
         }
 
         let scrubber = state.log.scrubber();
-        let stack = hourhand_core::call_stack::format(&calls);
+        let stack = call_stack::format(&calls);
         let stack = scrubber.redact_and_truncate(stack, MESSAGE_BYTES_MAX / 2);
         *message = scrubber
             .redact_and_truncate(std::mem::take(message), MESSAGE_BYTES_MAX - stack.len())

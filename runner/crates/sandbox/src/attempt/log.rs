@@ -17,7 +17,7 @@ use crate::scrub::colours::without_colours;
 
 mod forward;
 
-pub use forward::ForwardedAttempt;
+pub use forward::AttemptLogFields;
 use forward::LogForwarder;
 
 /// The log of one attempt: stdout, stderr and log lines in their order.
@@ -71,7 +71,7 @@ impl JobLog {
 
     /// Also copies the lines to the runner's log, if its settings want any. Only then is `attempt` called.
     #[must_use]
-    pub fn forwarded(mut self, attempt: impl FnOnce() -> ForwardedAttempt) -> Self {
+    pub fn forwarded(mut self, attempt: impl FnOnce() -> AttemptLogFields) -> Self {
         if tracing::enabled!(target: HANDLER_LOG_TARGET, Level::ERROR) {
             self.forwarder = Some(Box::new(LogForwarder::new(attempt(), self.bytes_max)));
         }

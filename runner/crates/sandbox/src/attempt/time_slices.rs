@@ -20,7 +20,7 @@ use crate::limits::core_demand::GuestDemand;
 use crate::limits::core_scheduler::{CoreScheduler, CoreTurn, TurnRank};
 use crate::limits::cpu_timer::{CpuTimer, MeasuredTime};
 use crate::limits::guest_threads::possible_reply_delay;
-use crate::module::development::SLOWDOWN;
+use crate::module::development::CPU_TIME_FACTOR;
 
 #[cfg(test)]
 mod tests;
@@ -146,7 +146,7 @@ impl<'a> TimeSlicer<'a> {
         self.spent.core_wait += time.core_wait;
         self.lost_time += time.core_wait;
         if self.is_development_build {
-            self.lost_time += time.cpu - time.cpu / SLOWDOWN;
+            self.lost_time += time.cpu - time.cpu / CPU_TIME_FACTOR;
         }
     }
 

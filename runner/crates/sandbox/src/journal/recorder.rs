@@ -17,8 +17,7 @@ use crate::capabilities::http::log::HttpExchangeJournal;
 use crate::capabilities::http::waits::HttpResponseOrderJournal;
 use crate::capabilities::sql::log::SqlStatementJournal;
 use crate::capabilities::state::RecordedStateEntry;
-use crate::sha256_of;
-use crate::{AttemptedWorkflowStep, GuestJob, SandboxAttemptReport, SecretScrubber};
+use crate::{AttemptedWorkflowStep, GuestJob, SandboxAttemptReport, SecretScrubber, sha256_of};
 
 /// Enough to notice a change, and too few to confirm a guess of the value.
 const VARIABLE_HASH_DIGITS: usize = 4;

@@ -14,7 +14,7 @@ use wasmtime::{
 };
 
 use super::kernel::has_pagemap_scan;
-use crate::module::development::SLOWDOWN;
+use crate::module::development::ENGINE_STACK_FACTOR;
 use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxSetupError};
 
 /// Stack of a guest, in bytes. Deeper recursion ends as [`Trap::StackOverflow`]. Released versions had half of it, and
@@ -168,7 +168,7 @@ fn engine_config(config: &SandboxConfig, allocation: WasmInstancePoolingMode) ->
         memory_bytes_max: config.memory_bytes_max,
     });
     if config.allows_development_builds {
-        let stack_bytes = STACK_BYTES * SLOWDOWN as usize;
+        let stack_bytes = STACK_BYTES * ENGINE_STACK_FACTOR;
         engine
             .max_wasm_stack(stack_bytes)
             .async_stack_size(stack_bytes + FIBER_BYTES);

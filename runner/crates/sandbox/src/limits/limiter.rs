@@ -110,7 +110,7 @@ impl JobMemoryLimiter {
     }
 
     /// Formats the limit that the job can't exceed even when it runs alone: its own, or that of all jobs.
-    /// Its own is named as `configured_bytes`, without what a build for development gets on top.
+    /// Its own is named as `configured_bytes`, without what a development build gets on top.
     pub(crate) fn describe_limit(&self, configured_bytes: u64) -> String {
         let cap = self.budget.single_job_max();
         if cap < self.holder.limit() {

@@ -1,4 +1,4 @@
-//! Builds for development: quick to make, slower to run, and with the files and lines of their code.
+//! Development builds: quick to make, slower to run, and with the files and lines of their code.
 //!
 //! The tools mark such a module. Only a sandbox that [allows them](crate::SandboxConfig::allows_development_builds) reads
 //! the mark, so no module can loosen its limits in production, or make a runner parse its debug information.
@@ -14,14 +14,16 @@ use wasmtime::FrameInfo;
 
 use super::return_checks;
 
-/// The name of the custom section that marks a build for development.
+/// The name of the custom section that marks a development build.
 const MARK: &str = "hourhand.development";
-/// How many times longer such a build may compute, and how many times more of the engine's stack it may use.
-pub(crate) const SLOWDOWN: u32 = 5;
+/// How many times longer such a build may compute.
+pub(crate) const CPU_TIME_FACTOR: u32 = 5;
+/// How many times more of the engine's stack it may use.
+pub(crate) const ENGINE_STACK_FACTOR: usize = 5;
 /// The most memory that such a build gets above its limit, in bytes.
 pub(crate) const EXTRA_MEMORY_BYTES_MAX: u64 = 64 << 20;
 
-/// Marks a module as a build for development.
+/// Marks a module as a development build.
 pub fn mark_development_build(module: &mut Vec<u8>) {
     let section = CustomSection {
         name: MARK.into(),
@@ -42,7 +44,7 @@ pub(crate) struct SourceCall {
     /// The function's name, which may be mangled.
     pub(crate) symbol: String,
     /// The file and the line.
-    pub(crate) place: Option<String>,
+    pub(crate) location: Option<String>,
 }
 
 impl SourceCall {
@@ -50,12 +52,12 @@ impl SourceCall {
     pub(crate) fn from_name(frame: &FrameInfo) -> Option<Self> {
         Some(Self {
             symbol: frame.func_name()?.to_owned(),
-            place: None,
+            location: None,
         })
     }
 }
 
-/// The file of a build for development. The engine runs a rewritten copy, to which its debug information doesn't apply.
+/// The file of a development build. The engine runs a rewritten copy, to which its debug information doesn't apply.
 pub(crate) struct DevelopmentBuild(pub(super) Vec<u8>);
 
 /// The parts of a module that lead from a frame to its line.
@@ -139,9 +141,9 @@ fn calls_at(finder: &LineFinder<'_>, address: u64) -> Option<Vec<SourceCall>> {
 
     let mut calls = Vec::new();
     while let Some(frame) = frames.next().ok()? {
-        let place = frame.location.and_then(describe_location);
+        let location = frame.location.and_then(describe_location);
         let symbol = frame.function?.raw_name().ok()?.into_owned();
-        calls.push(SourceCall { symbol, place });
+        calls.push(SourceCall { symbol, location });
     }
     Some(calls)
 }

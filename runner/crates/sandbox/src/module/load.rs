@@ -150,7 +150,7 @@ impl HandlerModule {
         self.0.development_build.as_ref()
     }
 
-    /// The memory that its jobs get above their limit, in bytes. A build for development begins with a larger stack.
+    /// The memory that its jobs get above their limit, in bytes. A development build begins with a larger stack.
     pub(crate) fn extra_memory_bytes(&self) -> u64 {
         match self.0.development_build {
             Some(_) => self.0.initial_memory_bytes.min(EXTRA_MEMORY_BYTES_MAX),

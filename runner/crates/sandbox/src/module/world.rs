@@ -162,7 +162,7 @@ pub(crate) fn check(sections: &[&[u8]]) -> Result<(), ModuleLoadError> {
     if sections.is_empty() {
         return refused(
             "it exports a handler but carries no WIT world: was it stripped of all custom sections? \
-             Keep `component-type` and `hourhand.handlers` (strip = true in Cargo's release profile does)",
+             Keep `component-type` and `hourhand.handlers` (strip = \"debuginfo\" in Cargo's release profile does)",
         );
     }
 

@@ -9,16 +9,15 @@ use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::jobs::listing;
-use hourhand_commands::local::load::single_job_config;
-use hourhand_commands::local::load::start_registry;
+use hourhand_commands::local::load::{single_job_config, start_registry};
 use hourhand_commands::print::output::{escape_line, print_note};
 use hourhand_commands::print::table::TextTable;
 use hourhand_config::HandlerDirs;
 use hourhand_core::names::Name;
-use hourhand_handlers::patterns;
 use hourhand_handlers::which_serves::ServingVersionSource;
 use hourhand_handlers::{
     HandlerRegistryConfig, HandlerVersionCache, HandlersSnapshot, IgnoredFile, VersionPinStatus,
+    patterns,
 };
 use hourhand_util::units::rfc3339;
 

@@ -57,7 +57,9 @@ pub(super) fn run(
             .out
             .line(&format!("{shown} now has version {VERSION}"));
         context.out.flush();
-        print_note("the next build updates Cargo.lock: commit both");
+        print_note(
+            "the next build updates Cargo.lock: commit both. If you vendor your crates, run `cargo vendor` first",
+        );
     } else {
         context
             .out

@@ -40,6 +40,12 @@ pub(super) struct SandboxCrates {
 impl SandboxCrates {
     pub(super) fn named(name: &Name) -> Result<Self, ActionError> {
         let names = NewHandlerNames::for_kind(name).map_err(ActionError::usage)?;
+        if names.identifier != name.as_str().replace('-', "_") {
+            return Err(ActionError::usage(format!(
+                "--sandbox: expected a name that a crate can have, such as jobs, got {name}"
+            )));
+        }
+
         Ok(Self {
             name: names.identifier,
         })

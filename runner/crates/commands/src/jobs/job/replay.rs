@@ -433,7 +433,7 @@ impl ReplayComparison<'_> {
         out.fields(9, stack_fields(message.unwrap_or_default()));
         for name in self.recorded.changed_variables(self.replayed) {
             out.line(&format!(
-                "warning: {} differs from the recorded attempt: set it as on the runner, and list it in [ceiling] env",
+                "warning: {} differs from the recorded attempt: it needs the runner's value, and an entry in [ceiling] env",
                 escape_line(name)
             ));
         }

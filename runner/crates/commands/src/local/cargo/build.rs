@@ -8,7 +8,7 @@ use super::{CargoWorkspace, HANDLER_PROFILE, cargo};
 pub(super) const TARGET: &str = "wasm32-wasip1";
 const DEVELOPMENT_PROFILE: &str = "hourhand-dev";
 
-/// The profile of handlers in an application's workspace that defines none. `handler new --member` writes the same.
+/// The profile of handlers in an application's workspace that defines none. It matches the template of `handler new --member`.
 const HANDLER_SETTINGS: [&str; 6] = [
     "inherits='release'",
     "opt-level=3",
@@ -18,16 +18,15 @@ const HANDLER_SETTINGS: [&str; 6] = [
     "panic='abort'",
 ];
 
-/// What differs from the shipped profile. Dependencies are built once, so they stay fast and small. Unoptimised code would
-/// be a little quicker to build, but slower to load.
-const DEVELOPMENT_SETTINGS: [&str; 9] = [
-    "opt-level=1",
+/// What differs from the shipped profile. Dependencies are built once, so they stay fast and small. Below level 2, loops
+/// aren't vectorised and can take ten times as long, and the larger module loads more slowly.
+const DEVELOPMENT_SETTINGS: [&str; 8] = [
+    "opt-level=2",
     "lto='off'",
     "codegen-units=256",
     "incremental=true",
     "debug='limited'",
     "strip=false",
-    "package.'*'.opt-level=2",
     "package.'*'.codegen-units=1",
     "package.'*'.debug=false",
 ];
@@ -99,10 +98,10 @@ impl CargoWorkspace {
                 configure_profile(&mut command, DEVELOPMENT_PROFILE, &DEVELOPMENT_SETTINGS);
 
                 // Cargo appends these to the flags for the target, and the linker takes the last size.
-                // A JSON list of strings is TOML too.
+                // `all` keeps the key apart from the user's own. A JSON list of strings is TOML too.
                 let flags = serde_json::Value::from(development_flags(&self.dir));
                 command.arg(format!(
-                    "--config=target.'cfg(target_family = \"wasm\")'.rustflags={flags}"
+                    "--config=target.'cfg(all(target_family = \"wasm\"))'.rustflags={flags}"
                 ));
                 command.args(["--profile", DEVELOPMENT_PROFILE]);
             }
@@ -117,13 +116,29 @@ fn configure_profile(command: &mut Command, profile: &str, settings: &[&str]) {
     }
 }
 
-/// The flags that a build for development adds to those for the target.
+/// The flags that a development build adds to those for the target.
 fn development_flags(dir: &Path) -> Vec<String> {
-    let target_flags = configured_flags(dir, &["target", TARGET]);
+    let configs = cargo_configs(dir);
+    let target_tables = configs
+        .iter()
+        .filter_map(|config| config.get("target")?.as_table());
+    // The target's name, or a condition such as `cfg(target_arch = "wasm32")`.
+    let is_for_wasm = |key: &str| {
+        key == TARGET || key.starts_with("cfg(") && key.contains("\"was") && !key.contains("not(")
+    };
+    let target_flags: Vec<String> = target_tables
+        .flatten()
+        .filter(|(key, _)| is_for_wasm(key))
+        .flat_map(|(_, table)| rustflags_in(table))
+        .collect();
 
     // Cargo uses `build.rustflags` only if the target has no flags, and it now has ours.
     let mut added = match target_flags[..] {
-        [] => configured_flags(dir, &["build"]),
+        [] => configs
+            .iter()
+            .filter_map(|config| config.get("build"))
+            .flat_map(rustflags_in)
+            .collect(),
         _ => Vec::new(),
     };
 
@@ -142,23 +157,21 @@ fn development_flags(dir: &Path) -> Vec<String> {
     added
 }
 
-/// The `rustflags` in this table of each .cargo/config.toml in and above `dir`.
-fn configured_flags(dir: &Path, table: &[&str]) -> Vec<String> {
+/// Each .cargo/config.toml in and above `dir`.
+fn cargo_configs(dir: &Path) -> Vec<toml::Value> {
     let read = |dir: &Path| {
         let text = std::fs::read_to_string(dir.join(".cargo/config.toml")).ok()?;
-        let config: toml::Value = toml::from_str(&text).ok()?;
-        let table = table
-            .iter()
-            .try_fold(&config, |value, key| value.get(key))?;
-
-        match table.get("rustflags")? {
-            toml::Value::String(flags) => {
-                Some(flags.split_whitespace().map(str::to_owned).collect())
-            }
-            flags => flags.clone().try_into::<Vec<String>>().ok(),
-        }
+        toml::from_str(&text).ok()
     };
-    dir.ancestors().filter_map(read).flatten().collect()
+    dir.ancestors().filter_map(read).collect()
+}
+
+fn rustflags_in(table: &toml::Value) -> Vec<String> {
+    match table.get("rustflags") {
+        Some(toml::Value::String(flags)) => flags.split_whitespace().map(str::to_owned).collect(),
+        Some(flags) => flags.clone().try_into().unwrap_or_default(),
+        None => Vec::new(),
+    }
 }
 
 #[cfg(test)]
@@ -179,6 +192,10 @@ mod tests {
             (
                 "build.rustflags = '--cfg a'\ntarget.wasm32-wasip1.rustflags = ['-Clink-arg=-zstack-size=10000000']",
                 "-Clink-arg=-zstack-size=40000000",
+            ),
+            (
+                "build.rustflags = '--cfg a'\ntarget.'cfg(target_arch = \"wasm32\")'.rustflags = '--cfg b'",
+                "-Clink-arg=-zstack-size=8388608",
             ),
         ] {
             std::fs::write(dir.path().join(".cargo/config.toml"), config).expect("a file");

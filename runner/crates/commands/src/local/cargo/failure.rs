@@ -12,7 +12,7 @@ const FAILURE_PREFIXES: [&str; 2] = [
 ];
 const MISSING_TARGET: &str = "target may not be installed";
 
-const WAY_OUT: &str = "The sandbox has no sockets and no threads, and a crate with C code needs a C compiler for WebAssembly. \
+const SANDBOX_LIMITS_ADVICE: &str = "The sandbox has no sockets and no threads, and a crate with C code needs a C compiler for WebAssembly. \
     Turn off the features that need those, or use ctx.http() and ctx.sql() in place of the crate. \
     If the job needs it, run the job in your application, through a receiver";
 
@@ -38,7 +38,7 @@ impl CargoWorkspace {
             names => format!(", which comes with {},", names.join(" and ")),
         };
         Some(format!(
-            "the crate {name}{through} doesn't build for {TARGET}. {WAY_OUT}"
+            "the crate {name}{through} doesn't build for {TARGET}. {SANDBOX_LIMITS_ADVICE}"
         ))
     }
 

@@ -130,7 +130,7 @@ fn print_and_keep(messages: impl Read) -> String {
     kept
 }
 
-/// Copies a module, and marks the copy as a build for development. Cargo's own file must stay as it is.
+/// Copies a module, and marks the copy as a development build. Cargo's own file must stay as it is.
 fn marked_copy(module: &Path) -> io::Result<PathBuf> {
     let mut bytes = fs::read(module)?;
     mark_development_build(&mut bytes);

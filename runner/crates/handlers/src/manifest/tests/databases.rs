@@ -245,3 +245,21 @@ fn code_lowers_its_access_and_never_raises_it() {
         assert_eq!(describe_sql_grants(&effective.unwrap()), granted);
     }
 }
+
+#[test]
+fn code_that_wants_a_transaction_never_gets_autocommit() {
+    let manifest = parse_valid("allow.sql = { shop = 'autocommit' }");
+    let module = module_metadata(RequestedGrants {
+        sql: Some(DatabaseAccess::Write),
+        ..RequestedGrants::default()
+    });
+
+    let effective = effective_settings(
+        &name("k"),
+        Some(&module),
+        Some(&manifest),
+        &operator(TWO_DATABASES),
+    );
+
+    assert_eq!(describe_sql_grants(&effective.unwrap()), "shop=read");
+}

@@ -1,5 +1,7 @@
 //! The grant for all public hosts, and the targets of secrets.
 
+use hourhand_sandbox::SecretScrubber;
+
 use super::*;
 
 const ANY_HOST: &str = "https://*";
@@ -154,7 +156,7 @@ fn operator_with_api(ceiling: &str, url: Option<&str>) -> RuntimeOperatorSetting
 
 #[test]
 fn one_variable_gives_the_address_its_grant_and_the_target_of_its_secret() {
-    let url = "https://a.b.c/v2";
+    let url = "https://a.b.c/v2?key=0123456789abcdef";
     let server = OriginPattern::parse(ONE_HOST).unwrap();
 
     let grants = effective_for(
@@ -164,6 +166,10 @@ fn one_variable_gives_the_address_its_grant_and_the_target_of_its_secret() {
     .grants;
     assert_eq!(grants.env, [("API".to_owned(), url.to_owned())]);
     assert_eq!(grants.secrets[0].injections[0].to, server);
+    assert_eq!(
+        SecretScrubber::new(&[&grants]).redacted(url),
+        "https://a.b.c/v2?key=(secret API)"
+    );
     assert_eq!(grants.http.allow, [server]);
 
     let elsewhere = operator_with_api("env = ['API']\nallow.http = ['https://other']", Some(url));
@@ -187,4 +193,16 @@ fn a_handler_does_not_load_until_its_variable_has_a_url() {
 
         assert!(problems.to_string().contains(expected), "{problems}");
     }
+}
+
+#[test]
+fn a_check_only_notes_that_the_variable_is_not_set() {
+    let checker = RuntimeOperatorSettings {
+        runs_no_jobs: true,
+        ..operator_with_api("env = ['API']", None)
+    };
+
+    let notes = effective_for(FROM_VARIABLE, &checker).notes;
+
+    assert!(notes[0].contains("API is not set here"), "{notes:?}");
 }

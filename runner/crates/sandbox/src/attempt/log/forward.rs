@@ -17,7 +17,7 @@ const FIELD_BYTES: usize = 128;
 
 /// The fields that identify an attempt in the runner's log.
 #[derive(Debug)]
-pub struct ForwardedAttempt {
+pub struct AttemptLogFields {
     /// The job's id.
     pub id: String,
     /// Its kind.
@@ -30,19 +30,23 @@ pub struct ForwardedAttempt {
 
 #[derive(Debug)]
 pub(super) struct LogForwarder {
-    attempt: ForwardedAttempt,
+    attempt: AttemptLogFields,
     /// What the attempt may still send, in bytes.
     bytes_left: AtomicUsize,
     /// Its stdout and stderr. They wait for the guest's end, because a secret can span several writes and lines.
     printed: Mutex<JobLog>,
+    /// With `record_without`, its lines wait too, because the scrubber may learn a hidden value only after a line has shown it.
+    /// `None` once the guest has ended.
+    held: Mutex<Option<Vec<(Level, String)>>>,
 }
 
 impl LogForwarder {
-    pub(super) fn new(attempt: ForwardedAttempt, bytes_max: usize) -> Self {
+    pub(super) fn new(attempt: AttemptLogFields, bytes_max: usize) -> Self {
         Self {
             attempt,
             bytes_left: AtomicUsize::new(bytes_max),
             printed: Mutex::new(JobLog::new(bytes_max)),
+            held: Mutex::new(Some(Vec::new())),
         }
     }
 
@@ -50,8 +54,12 @@ impl LogForwarder {
         self.printed.lock().print(bytes);
     }
 
-    /// Sends what the guest has printed.
+    /// Sends what has waited for the guest's end.
     pub(super) fn flush(&self, scrubber: &SecretScrubber) {
+        for (level, text) in self.held.lock().take().unwrap_or_default() {
+            self.write(level, &scrubber.redacted(&text));
+        }
+
         let mut buffer = self.printed.lock();
         let empty = JobLog::new(buffer.bytes_max);
         let printed = std::mem::replace(&mut *buffer, empty);
@@ -64,23 +72,39 @@ impl LogForwarder {
     }
 
     pub(super) fn send(&self, level: Level, message: &str, scrubber: &SecretScrubber) {
-        macro_rules! send_at {
+        if !is_wanted(level) {
+            return;
+        }
+        let Some(text) = self.admit(message, scrubber) else {
+            return;
+        };
+
+        match &mut *self.held.lock() {
+            Some(held) if !scrubber.pointers().is_empty() => held.push((level, text)),
+            _ => self.write(level, &text),
+        }
+    }
+
+    fn write(&self, level: Level, text: &str) {
+        let AttemptLogFields {
+            id,
+            kind,
+            attempt,
+            trace,
+        } = &self.attempt;
+
+        // `tracing` takes only a constant as a level.
+        macro_rules! write_at {
             ($level:expr) => {
-                if tracing::enabled!(target: HANDLER_LOG_TARGET, $level)
-                    && let Some(text) = self.admit(message, scrubber)
-                {
-                    let ForwardedAttempt { id, kind, attempt, trace } = &self.attempt;
-                    tracing::event!(target: HANDLER_LOG_TARGET, $level, id, kind, attempt, trace, "{text}");
-                }
+                tracing::event!(target: HANDLER_LOG_TARGET, $level, id, kind, attempt, trace, "{text}")
             };
         }
-
         match level {
-            Level::ERROR => send_at!(Level::ERROR),
-            Level::WARN => send_at!(Level::WARN),
-            Level::INFO => send_at!(Level::INFO),
-            Level::DEBUG => send_at!(Level::DEBUG),
-            Level::TRACE => send_at!(Level::TRACE),
+            Level::ERROR => write_at!(Level::ERROR),
+            Level::WARN => write_at!(Level::WARN),
+            Level::INFO => write_at!(Level::INFO),
+            Level::DEBUG => write_at!(Level::DEBUG),
+            Level::TRACE => write_at!(Level::TRACE),
         }
     }
 
@@ -98,5 +122,15 @@ impl LogForwarder {
             text += " (further lines are only in `hourhand job logs`)";
         }
         Some(text)
+    }
+}
+
+fn is_wanted(level: Level) -> bool {
+    match level {
+        Level::ERROR => tracing::enabled!(target: HANDLER_LOG_TARGET, Level::ERROR),
+        Level::WARN => tracing::enabled!(target: HANDLER_LOG_TARGET, Level::WARN),
+        Level::INFO => tracing::enabled!(target: HANDLER_LOG_TARGET, Level::INFO),
+        Level::DEBUG => tracing::enabled!(target: HANDLER_LOG_TARGET, Level::DEBUG),
+        Level::TRACE => tracing::enabled!(target: HANDLER_LOG_TARGET, Level::TRACE),
     }
 }

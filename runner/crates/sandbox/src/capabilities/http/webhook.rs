@@ -158,13 +158,13 @@ impl WebhookUrl {
     }
 
     /// The long values of its query as secrets for the scrubber, because they may be tokens. Short ones may be ordinary words.
-    pub(crate) fn query_secrets(&self) -> impl Iterator<Item = SecretGrant> {
+    pub fn query_secrets(&self, name: &str) -> impl Iterator<Item = SecretGrant> {
         let pairs = self.uri.query().unwrap_or_default().split('&');
         let values = pairs.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
         values
             .filter(|value| value.len() >= TOKEN_BYTES_MIN)
             .map(|value| SecretGrant {
-                name: "webhook.url".to_owned(),
+                name: name.to_owned(),
                 value: SecretText(value.to_owned()),
                 readable: false,
                 injections: Vec::new(),

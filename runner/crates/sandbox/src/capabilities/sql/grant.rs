@@ -62,12 +62,12 @@ impl SqlAllowSettings {
     /// What this rule of a manifest grants under the operator's `ceiling`, ordered by name. `requested` is the most that the
     /// handler's code wants.
     ///
-    /// Access above the ceiling becomes `read`. It never becomes `autocommit`: a handler that was written for one
+    /// Access above the ceiling or the manifest becomes `read`. It never becomes `autocommit`: a handler that was written for one
     /// transaction would then leave half of its writes, and repeat them.
     pub fn grant(
         &self,
         ceiling: &Self,
-        requested: Option<DatabaseAccess>,
+        mut requested: Option<DatabaseAccess>,
         narrower: &mut GrantNarrower<'_>,
     ) -> Vec<(&Name, DatabaseAccess)> {
         let highest = self
@@ -78,6 +78,7 @@ impl SqlAllowSettings {
             .copied();
         if let Some(access) = requested.filter(|_| requested > highest) {
             narrower.note_ungranted("allow.sql", &format!("\"{access}\""));
+            requested = Some(DatabaseAccess::Read);
         }
 
         let mut granted = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use hourhand_core::outcome::capped;
 use hourhand_sql::{
     ANSWER_BYTES_MAX, DatabaseAccess, DatabaseGrant, DbError, OversizeResultPolicy, ResultSet,
@@ -11,6 +12,7 @@ use hourhand_sql::{
 use super::log::{self, StatementResult};
 use crate::attempt::bindings::hourhand::job::sql as wit;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::attempt::checkpoint::interrupt_at_deadline;
 use crate::attempt::direct::{record, variant};
 use crate::attempt::guest::GuestInstanceData;
 use crate::capabilities::HostLinkers;
@@ -92,7 +94,10 @@ async fn run_for_guest(
         ..Statement::new(&text)
     };
 
-    let error = match run_statement(guest, &database, statement, OversizeResultPolicy::Fail).await {
+    let activity = Arc::clone(&guest.activity);
+    let answer = run_statement(guest, &database, statement, OversizeResultPolicy::Fail).map(Ok);
+
+    let error = match interrupt_at_deadline(&activity.clock, answer).await? {
         Ok(mut rows) => {
             let mut handlers = guest.module.declared().iter();
             if !handlers.any(|handler| handler.checks_local_times) {

@@ -160,7 +160,7 @@ fn check_is_free(
     }
     if ["handlers", RUST_SDK_DIR].contains(&member_path) {
         return Err(ActionError::usage(format!(
-            "Hourhand uses the {member_path} directory itself: choose another name, such as jobs, or another --dir"
+            "Hourhand uses the {member_path} directory itself: choose another name, such as jobs"
         )));
     }
     Ok(())

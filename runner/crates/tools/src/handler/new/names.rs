@@ -5,7 +5,7 @@ use hourhand_core::names::Name;
 /// The names of a new handler.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewHandlerNames {
-    pub(crate) kind: String,
+    pub(super) kind: String,
     /// The kind as an identifier, for the crate, the function and the module.
     pub(crate) identifier: String,
 }

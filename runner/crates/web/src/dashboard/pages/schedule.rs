@@ -232,7 +232,7 @@ async fn last_runs_section(
         {
             redact_job(&mut view, request.caller());
             rows.push(run_row(request, &time, &view));
-        } else if record.spent.was_missed(*slot) {
+        } else if record.spent.was_missed(*slot, record.looked_ms) {
             rows.push(html! { tr { td.when { (time) } td.late { "missed" } td {} td.long { (MISSED_REASON) } } });
         }
     }

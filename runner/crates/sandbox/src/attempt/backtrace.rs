@@ -51,7 +51,7 @@ pub(super) fn describe(error: &wasmtime::Error, module: &HandlerModule) -> Vec<S
 
     let mut seen = HashSet::new();
     let mut lines = Vec::new();
-    for SourceCall { symbol, place } in calls {
+    for SourceCall { symbol, location } in calls {
         let name = if is_rust {
             own_rust_function(&symbol)
         } else {
@@ -61,8 +61,8 @@ pub(super) fn describe(error: &wasmtime::Error, module: &HandlerModule) -> Vec<S
             continue;
         };
 
-        let line = match place {
-            Some(place) => format!("{name} at {place}"),
+        let line = match location {
+            Some(location) => format!("{name} at {location}"),
             None => name,
         };
         lines.push(capped(line.replace(char::is_control, " "), CALL_BYTES_MAX));
