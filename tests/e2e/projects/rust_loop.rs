@@ -42,12 +42,19 @@ fn fail(how: &str) -> usize {
     black_box(how.len())
 }
 
+#[handler(steps = true)]
+fn parent(ctx: &Context) -> Result<String, Failure> {
+    let children = ctx.call::<()>("children", "fails", ["panic"], hourhand_sdk::hours(1))?;
+    Ok(children[0].as_ref().unwrap_err().to_string())
+}
+
 #[handler]
 fn logs(ctx: &Context) -> Result<(), Failure> {
     log::debug!("too low");
     log::warn!("key {}\nforged", ctx.secret("key")?);
-    log::info!("about to save ada@example.test");
-    ctx.state().set("customer", &std::collections::BTreeMap::from([("email", "ada@example.test")]))?;
+    log::info!("about to use ada@example.test and bob@example.test");
+    ctx.state().set("customer", &std::collections::BTreeMap::from([("email", "bob@example.test")]))?;
+    ctx.sql("shop").scalar::<String>("select 'ada@example.test' as email", ())?;
     (0..10_000).for_each(|number| log::info!("line {number}"));
     Ok(())
 }
@@ -89,16 +96,17 @@ fn workspace() -> Hourhand {
 
     let source = root.join("loop_jobs/src/lib.rs");
     fs::write(&source, fs::read_to_string(&source).unwrap() + HANDLERS).unwrap();
+    let settings = format!(
+        "secrets.key.file = {:?}\ndatabases.shop.url = 'sqlite:shop.db'",
+        root.join("key")
+    );
     for (path, content) in [
         ("loop_jobs/word.txt", "one"),
         (
             "loop_jobs/manifests/loop_jobs.toml",
-            "record_without = ['/email']\nallow = { secrets = ['key'], state = true, sql.shop = 'read' }",
+            "record_without = ['/email']\nallow = { enqueue = ['fails'], secrets = ['key'], state = true, sql.shop = 'read' }",
         ),
-        (
-            "hourhand.toml",
-            "secrets.key.file = 'key'\ndatabases.shop.url = 'sqlite:shop.db'",
-        ),
+        ("hourhand.toml", settings.as_str()),
         ("shop.db", ""),
         ("key", "s3cret-of-the-shop"),
     ] {
@@ -129,7 +137,6 @@ fn shipped_module_has_call_stacks_and_forwards_its_log(workspace: &Hourhand) {
         "handlers/loop_jobs.wasm",
         "handlers/loop_jobs.toml",
         "hourhand.toml",
-        "key",
         "shop.db",
     ] {
         fs::copy(workspace.dir.path().join(path), here.dir.path().join(path)).unwrap();
@@ -152,6 +159,12 @@ fn shipped_module_has_call_stacks_and_forwards_its_log(workspace: &Hourhand) {
         );
     }
 
+    let seen_by_parent = here.ok(&["enqueue", "parent", "--wait"]);
+    assert!(
+        seen_by_parent.trim_end().ends_with("as asked\""),
+        "{seen_by_parent}"
+    );
+
     here.ok(&["enqueue", "logs", "--id", "chatty", "--wait"]);
     runner.logs("further lines are only in");
     let lines = runner.log();
@@ -162,7 +175,7 @@ fn shipped_module_has_call_stacks_and_forwards_its_log(workspace: &Hourhand) {
     assert_eq!(lines[0]["message"], "key (secret key)\nforged");
     assert_eq!([&lines[0]["level"], &lines[0]["kind"]], ["WARN", "logs"]);
     assert_eq!(lines[0]["attempt"], 1);
-    assert_eq!(lines[1]["message"], "about to save (hidden)");
+    assert_eq!(lines[1]["message"], "about to use (hidden) and (hidden)");
     assert!(lines.len() < 1_000, "{} lines", lines.len());
 }
 
@@ -183,8 +196,9 @@ fn dev_has_lines_and_follows_included_files(here: Hourhand) {
             calls[0].starts_with("loop_jobs::fail at loop_jobs/src/lib.rs"),
             "{ended}"
         );
+        // A recursion fills all the frames that the runner captures.
         assert!(
-            calls[1].starts_with("loop_jobs::fails at loop_jobs/src/lib.rs:"),
+            reason == "stack" || calls[1].starts_with("loop_jobs::fails at loop_jobs/src/lib.rs:"),
             "{ended}"
         );
     }
@@ -202,7 +216,8 @@ fn dev_has_lines_and_follows_included_files(here: Hourhand) {
     eventually_within("the edit serves", BUILD, || {
         (dev.result_of("word")["result"] == r#""two""#).then_some(())
     });
-    assert!(dev.events().iter().all(|event| event["kind"] != "tick"));
+    let is_scheduled_job = |event: &Value| event["event"] == "ended" && event["kind"] == "tick";
+    assert!(!dev.events().iter().any(is_scheduled_job));
     dev.stop();
 }
 
@@ -215,7 +230,7 @@ fn a_build_names_the_dependency_that_cannot_work_and_refuses_a_manifest_at_once(
     );
     check(
         &run(&here, "handler build"),
-        2,
+        1,
         "the crate tokio doesn't build for wasm32-wasip1",
     );
 

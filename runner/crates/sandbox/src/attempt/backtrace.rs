@@ -2,8 +2,6 @@
 //!
 //! wasmtime captures it only at a trap, so a job that succeeds pays nothing.
 
-use std::collections::HashSet;
-
 use hourhand_core::outcome::capped;
 use rustc_demangle::try_demangle;
 use wasmtime::WasmBacktrace;
@@ -49,26 +47,33 @@ pub(super) fn describe(error: &wasmtime::Error, module: &HandlerModule) -> Vec<S
     };
     let is_rust = calls.iter().any(|call| try_demangle(&call.symbol).is_ok());
 
-    let mut seen = HashSet::new();
-    let mut lines = Vec::new();
+    let mut functions: Vec<(String, Option<String>)> = Vec::new();
     for SourceCall { symbol, location } in calls {
         let name = if is_rust {
             own_rust_function(&symbol)
         } else {
             Some(symbol)
         };
-        let Some(name) = name.filter(|name| seen.insert(name.clone())) else {
-            continue;
-        };
+        let Some(name) = name else { continue };
 
+        match functions.iter_mut().find(|(seen, _)| *seen == name) {
+            // A stack overflows before the first line of a function, so only an outer call has one.
+            Some((_, known)) => *known = known.take().or(location),
+            None => functions.push((name, location)),
+        }
+        if functions.len() == CALLS_MAX {
+            break;
+        }
+    }
+
+    let to_line = |(name, location): (String, Option<String>)| {
         let line = match location {
             Some(location) => format!("{name} at {location}"),
             None => name,
         };
-        lines.push(capped(line.replace(char::is_control, " "), CALL_BYTES_MAX));
-    }
-    lines.truncate(CALLS_MAX);
-    lines
+        capped(line.replace(char::is_control, " "), CALL_BYTES_MAX)
+    };
+    functions.into_iter().map(to_line).collect()
 }
 
 /// The readable name of a function. `None` for one of the SDK, the standard library or the C library.

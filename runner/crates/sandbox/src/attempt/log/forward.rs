@@ -12,6 +12,8 @@ use crate::SecretScrubber;
 use crate::scrub::colours::without_colours;
 
 const LINE_BYTES_MAX: usize = 8 << 10;
+/// More than is written, so that the scrubber sees all of a value that lies across the cut.
+const HELD_LINE_BYTES_MAX: usize = 2 * LINE_BYTES_MAX;
 /// What the fields of a line count against the limit, in bytes. It bounds the number of short lines.
 const FIELD_BYTES: usize = 128;
 
@@ -57,7 +59,7 @@ impl LogForwarder {
     /// Sends what has waited for the guest's end.
     pub(super) fn flush(&self, scrubber: &SecretScrubber) {
         for (level, text) in self.held.lock().take().unwrap_or_default() {
-            self.write(level, &scrubber.redacted(&text));
+            self.write(level, &text, scrubber);
         }
 
         let mut buffer = self.printed.lock();
@@ -75,17 +77,39 @@ impl LogForwarder {
         if !is_wanted(level) {
             return;
         }
-        let Some(text) = self.admit(message, scrubber) else {
+
+        let cost = message.len().min(LINE_BYTES_MAX) + FIELD_BYTES;
+        let spend = |left: usize| (left > 0).then(|| left.saturating_sub(cost));
+        let Ok(left) = self.bytes_left.try_update(Relaxed, Relaxed, spend) else {
             return;
         };
 
-        match &mut *self.held.lock() {
-            Some(held) if !scrubber.pointers().is_empty() => held.push((level, text)),
-            _ => self.write(level, &text),
+        self.hold_or_write(level, message, scrubber);
+        if left <= cost {
+            self.hold_or_write(
+                level,
+                "further lines are only in `hourhand job logs`",
+                scrubber,
+            );
         }
     }
 
-    fn write(&self, level: Level, text: &str) {
+    fn hold_or_write(&self, level: Level, message: &str, scrubber: &SecretScrubber) {
+        match &mut *self.held.lock() {
+            Some(held) if !scrubber.pointers().is_empty() => {
+                let kept = &message[..message.floor_char_boundary(HELD_LINE_BYTES_MAX)];
+                held.push((level, kept.to_owned()));
+            }
+            _ => self.write(level, message, scrubber),
+        }
+    }
+
+    fn write(&self, level: Level, message: &str, scrubber: &SecretScrubber) {
+        let mut bytes = without_colours(message.into());
+        scrubber.redact_output(&mut bytes);
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let text = scrubber.redact_and_truncate(text, LINE_BYTES_MAX);
+
         let AttemptLogFields {
             id,
             kind,
@@ -106,22 +130,6 @@ impl LogForwarder {
             Level::DEBUG => write_at!(Level::DEBUG),
             Level::TRACE => write_at!(Level::TRACE),
         }
-    }
-
-    /// The scrubbed text of a line; `None` once the attempt has used up its limit.
-    fn admit(&self, message: &str, scrubber: &SecretScrubber) -> Option<String> {
-        let cost = message.len().min(LINE_BYTES_MAX) + FIELD_BYTES;
-        let spend = |left: usize| (left > 0).then(|| left.saturating_sub(cost));
-        let left = self.bytes_left.try_update(Relaxed, Relaxed, spend).ok()?;
-
-        let mut bytes = without_colours(message.into());
-        scrubber.redact_output(&mut bytes);
-        let text = String::from_utf8_lossy(&bytes).into_owned();
-        let mut text = scrubber.redact_and_truncate(text, LINE_BYTES_MAX);
-        if left <= cost {
-            text += " (further lines are only in `hourhand job logs`)";
-        }
-        Some(text)
     }
 }
 

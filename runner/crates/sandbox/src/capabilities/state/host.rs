@@ -38,6 +38,8 @@ async fn set(
     guest: &mut GuestInstanceData,
     (key, value): (String, Vec<u8>),
 ) -> Result<(), Refusal> {
+    guest.log.scrubber().learn_hidden_values(&value);
+
     let (buffer, gateway) = granted_buffer(guest)?;
     buffer.set(&key, value, gateway).await
 }
