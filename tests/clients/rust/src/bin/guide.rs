@@ -107,9 +107,9 @@ mod jobs {
 
 use hourhand_jobs::client::Client;
 use hourhand_jobs::receiver::JobContext;
+use jobs_types::CloseOrder;
 use sqlx::PgPool;
 use support::close_now;
-use jobs_types::CloseOrder;
 
 #[derive(hourhand_jobs::Job)]
 #[job(kind = "app.charge_fee")]
