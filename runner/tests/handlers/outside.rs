@@ -165,6 +165,7 @@ impl Outside {
                 ..HttpGrant::default()
             },
             former_secrets: Default::default(),
+            url_secrets: Vec::new(),
             state: Some(StateGrant {
                 bucket: Name::new("b").expect("a name"),
                 entries_max: 9,
