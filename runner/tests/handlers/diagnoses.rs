@@ -64,7 +64,7 @@ async fn a_trap_shows_the_names_of_rust_as_they_are_written() {
     let trapping = guest([I::Unreachable]).name("_ZN4trap4wild17h0123456789abcdefE");
     let report = run(&trapping, &limits(60_000)).await;
 
-    assert_failed(&report, FailureReason::Trap, "in trap::wild");
+    assert_failed(&report, FailureReason::Trap, "\n  trap::wild");
 }
 
 #[tokio::test]
