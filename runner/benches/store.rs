@@ -220,6 +220,7 @@ async fn claim_and_settle(store: &impl Store, count: usize, batch: usize) {
                     lateness_us: 100,
                     runner: "bench".to_owned(),
                     handler: "0123456789ab".to_owned(),
+                    version: None,
                     note: None,
                     completion: CompletionNote::default(),
                     steps_summary: None,
