@@ -100,6 +100,7 @@ impl<S: Store> Bed<S> {
             lateness_us: 100,
             runner: "bench:1".to_owned(),
             handler: "0123456789ab".to_owned(),
+            version: None,
             note: None,
             completion: CompletionNote::default(),
             steps_summary: None,
