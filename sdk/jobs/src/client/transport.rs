@@ -204,9 +204,12 @@ fn tls_settings() -> Result<ClientConfig, BoxError> {
         return Ok(builder.with_native_roots()?.with_no_client_auth());
     }
 
-    Ok(ClientConfig::builder()
-        .with_native_roots()?
-        .with_no_client_auth())
+    #[allow(
+        deprecated,
+        reason = "only this call finds the provider that the application's features select"
+    )]
+    let builder = ClientConfig::builder();
+    Ok(builder.with_native_roots()?.with_no_client_auth())
 }
 
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
