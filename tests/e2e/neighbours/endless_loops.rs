@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use hourhand_core::call_stack;
 use hourhand_harness::api::api_of;
 use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::servers::database::DatabaseKind;
@@ -173,8 +174,9 @@ fn a_timeout_names_what_took_the_time(store: StoreKind) {
     here.enqueue_all(cases.iter().map(job_of));
 
     for (activity, _) in cases {
+        let job = here.job_in(activity, "dead");
         assert_eq!(
-            here.job_in(activity, "dead")["error"]["message"],
+            call_stack::strip(job["error"]["message"].as_str().expect("a message")),
             format!("timeout after 2000 ms, mostly {activity} (the handler's timeout)")
         );
     }
