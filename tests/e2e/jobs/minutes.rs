@@ -21,7 +21,7 @@ fn last_hour(store: &TestStore) -> Vec<(String, [u64; 7], u64)> {
     let mut kinds: Vec<KindMinuteCounts> = Vec::new();
     for counts in &hour.counts {
         assert!(counts.minute <= hour.minute, "{hour:?}");
-        assert_eq!(counts.handler.len(), 12, "{hour:?}");
+        assert_eq!(counts.handler.find('+'), Some(12), "{hour:?}");
         assert_eq!(
             counts.start_delay.iter().sum::<u64>(),
             counts.runs(),
