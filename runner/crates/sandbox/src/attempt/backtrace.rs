@@ -27,7 +27,7 @@ const LIBRARY_CRATES: [&str; 12] = [
     "wasip1",
 ];
 
-/// The calls that led to this error, the innermost first. Each function comes once, so that a recursion doesn't hide its caller.
+/// The calls that led to this error, the innermost first. Each function comes once, so that a recursion doesn't fill the list.
 pub(super) fn describe(error: &wasmtime::Error, module: &HandlerModule) -> Vec<String> {
     // The calls of an interpreter say nothing about the script that it runs.
     let Some(trace) = error
