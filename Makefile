@@ -137,8 +137,8 @@ soak-handlers: setup guests ## a runner's memory over 200,000 jobs and 500 repla
 cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a runner does there (some ten minutes)
 	@scripts/test/cluster.sh
 
-crates: setup ## try each crate of the table on the page about Rust, and hourhand-jobs next to sqlx, diesel and SeaORM (some five minutes)
-	cargo test -q --test e2e -- --include-ignored examples::ecosystem shipping::rust_application
+crates: setup ## try each crate of the table on the page about Rust, each driver of PostgreSQL, and hourhand-jobs next to sqlx, diesel and SeaORM (some ten minutes)
+	cargo test -q --test e2e -- --include-ignored examples::ecosystem databases::drivers shipping::rust_application
 
 newest-servers: setup ## the suite of the stores on the newest Redis and the newest Valkey of conda-forge; needs micromamba
 	@scripts/test/newest-servers.sh

@@ -104,6 +104,8 @@ for_further() {
     for_demo
     for_tests
     for_languages
+    # Handlers with a driver of PostgreSQL.
+    add_target wasm32-wasip2
 
     # Tests start these servers themselves, and don't use the system's services.
     has_server postgres || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || missing="$missing postgresql"

@@ -116,6 +116,7 @@ checks)
     attempt check_sdk_features
     attempt check_jobs_features
     attempt scripts/build/ecosystem.sh
+    attempt scripts/build/ecosystem.sh wasm32-wasip2 --package sqlx_script
     attempt scripts/build/applications.sh
     attempt scripts/test/types.sh
     attempt luacheck --quiet lua

@@ -63,6 +63,17 @@ pub(crate) fn progress(percent: u8, message: &str) {
     host::progress(percent, truncate_for_host(message));
 }
 
+/// The runner answers at this address itself. It is reserved for documentation, so no real server has it.
+#[cfg(feature = "postgres")]
+pub(crate) fn database_url(database: &str) -> String {
+    format!("postgres://hourhand@192.0.2.1:5432/{database}?sslmode=disable")
+}
+
+#[cfg(feature = "postgres")]
+pub(crate) fn needs_tokio() -> bool {
+    true
+}
+
 pub(crate) fn refused(refusal: types::Refusal) -> Refused {
     match refusal {
         types::Refusal::Denied(text) => Refused::Denied(text),

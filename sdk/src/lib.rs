@@ -135,6 +135,7 @@
 //! | timeouts, retries and schedules | [`#[handler]`](macro@handler) |
 //! | job types that you share with your application | [`Context::enqueue_typed`], and the `hourhand-jobs` crate |
 //! | parameters, rows and transactions | [`sql`] |
+//! | sqlx, diesel-async and SeaORM | `Context::database_url`, with the feature `postgres` |
 //! | requests and responses | [`http`] |
 //! | async handlers, concurrent requests and timers | [`task`] |
 //! | workflows that sleep, wait for events and call other jobs | [`Context::step`] |
@@ -156,6 +157,8 @@ pub mod log;
 #[cfg(feature = "log")]
 mod logger;
 mod payload;
+#[cfg(feature = "postgres")]
+mod postgres;
 pub mod prelude;
 mod refused;
 mod result;

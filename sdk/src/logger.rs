@@ -8,6 +8,9 @@ use crate::Level;
 /// The `tracing` crate writes a record with a target that begins like this whenever code enters, leaves or closes a span.
 const SPAN_ACTIVITY: &str = "tracing::span";
 
+/// Below the level `info`, these drivers log each statement, and tokio-postgres even its parameters.
+const DRIVERS: [&str; 3] = ["sea_orm", "sqlx", "tokio_postgres"];
+
 struct JobLogger;
 
 /// Makes the job's log the logger of this module or test process. A test that has installed its own logger keeps it.
@@ -19,7 +22,12 @@ pub(crate) fn install() {
 
 impl Log for JobLogger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        !metadata.target().starts_with(SPAN_ACTIVITY)
+        let target = metadata.target();
+        let crate_name = target.split("::").next().unwrap_or_default();
+        let is_driver_detail =
+            metadata.level() > ::log::Level::Info && DRIVERS.contains(&crate_name);
+
+        !target.starts_with(SPAN_ACTIVITY) && !is_driver_detail
     }
 
     fn log(&self, record: &Record<'_>) {

@@ -17,9 +17,12 @@
 //! assert_eq!(host.run::<poll>(r#"["a.example", "b.example"]"#).result::<usize>(), 2);
 //! ```
 //!
-//! There is no `spawn`, and tokio's runtime isn't running. SQL and state are blocking calls, during which no future advances.
+//! SQL and state are blocking calls, during which no future advances. There is no `spawn`, and tokio's runtime runs only
+//! with the feature `postgres`.
 
 pub(crate) mod event_loop;
+#[cfg(feature = "postgres")]
+pub(crate) mod tokio_runtime;
 
 use std::error::Error;
 use std::fmt;
@@ -49,6 +52,11 @@ impl Wake for WakeFlag {
 #[track_caller]
 pub fn block_on<F: IntoFuture>(future: F) -> F::Output {
     let _running = event_loop::enter();
+    #[cfg(feature = "postgres")]
+    if crate::host::needs_tokio() {
+        return tokio_runtime::block_on(future.into_future());
+    }
+
     let mut future = pin!(future.into_future());
 
     let is_woken = Arc::new(WakeFlag::default());

@@ -74,6 +74,7 @@ pub struct TestHost {
     cancelled_after: Option<u32>,
     http: http::HttpMock,
     sql: sql::SqlMock,
+    database_urls: BTreeMap<String, String>,
     /// The statements of the last run.
     statements: RefCell<Vec<SentStatement>>,
     /// Has the test's events and child results. Each run starts with a copy.
@@ -115,6 +116,7 @@ impl TestHost {
             cancelled_after: None,
             http: http::HttpMock::default(),
             sql: sql::SqlMock::default(),
+            database_urls: BTreeMap::new(),
             statements: RefCell::default(),
             initial_tracker: steps::StepTracker::default(),
             steps: RefCell::default(),
@@ -278,6 +280,17 @@ impl TestHost {
         self
     }
 
+    /// Lets [`Context::database_url`] return the URL of a real database. The handler's driver connects to it directly,
+    /// so its statements commit at once. Async handlers then run on tokio, and their timers take real time.
+    ///
+    /// Tokio can't run inside itself: in an async test, use the host within `tokio::task::spawn_blocking`.
+    #[cfg(feature = "postgres")]
+    #[must_use]
+    pub fn database_url(mut self, database: impl Into<String>, url: impl Into<String>) -> Self {
+        self.database_urls.insert(database.into(), url.into());
+        self
+    }
+
     /// Sends the workflow an event at the time `after` from its start. A wait without an event times out.
     ///
     /// Call it again for further events, even of the same name: they count as events with different ids.
@@ -399,7 +412,7 @@ impl TestHost {
     }
 
     fn new_recorder(&self, ctx: &Context) -> Rc<RecordingHost> {
-        Rc::new(RecordingHost::new(
+        let mut host = RecordingHost::new(
             ctx,
             self.now,
             self.state.clone(),
@@ -407,7 +420,9 @@ impl TestHost {
             self.cancelled_after,
             self.http.clone(),
             self.sql.clone(),
-        ))
+        );
+        host.database_urls.clone_from(&self.database_urls);
+        Rc::new(host)
     }
 
     fn new_context(&self, kind: &str) -> Context {

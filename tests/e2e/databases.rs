@@ -5,6 +5,7 @@ mod crossings;
 pub(crate) mod deadlines;
 mod differential;
 mod doubt;
+mod drivers;
 mod failover;
 mod half_written;
 mod hosts;

@@ -2,7 +2,7 @@
 
 mod checkout;
 pub(crate) mod clients;
-mod ecosystem;
+pub(crate) mod ecosystem;
 mod newsletter;
 pub(crate) mod order_service;
 pub(crate) mod pictures;

@@ -39,8 +39,8 @@ QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "distant": 20, "waiting": 2
          "step_runs": 40, "events": 20, "parked": 500, "javascript": 1_000, "javascript_whole": 500, "python_whole": 200}
 RATES = ["https", "released", "http"]
 # The parts with whole jobs, and the peers of each.
-WHOLE = {"rust_whole": ["bullmq", "apalis-redis"], "rust_receiver": ["apalis-redis"], "javascript_whole": ["bullmq"],
-         "javascript_receiver": ["bullmq"], "python_whole": ["celery"], "python_receiver": ["celery"]}
+WHOLE = {"rust_whole": ["bullmq", "apalis-redis"], "rust_sqlx": ["apalis-redis"], "rust_receiver": ["apalis-redis"],
+         "javascript_whole": ["bullmq"], "javascript_receiver": ["bullmq"], "python_whole": ["celery"], "python_receiver": ["celery"]}
 # All parts beside one peer have the same size, so that they can share its run.
 WHOLE_SIZES = {"bullmq": "javascript_whole", "apalis-redis": "javascript_whole", "celery": "python_whole"}
 # The parts that POST with a handler of the directory handlers, and the peer of each.
@@ -214,6 +214,8 @@ class Bench:
         try:
             if part == "rust_whole":
                 return [queues.Hourhand(binary, whole.RUST_MODULE)]
+            if part == "rust_sqlx":
+                return [queues.Hourhand(binary, whole.build_sqlx_module())]
             if part in receivers.SERVERS:
                 return [receivers.HourhandWithReceiver(binary, part)]
             return [posts.built(binary, part)]

@@ -38,6 +38,7 @@ FIGURES = [
     ("rust_whole_warm_per_second", "whole jobs a second in Rust, warm: check, read a row, POST, update the row", "{:,.0f}"),
     ("javascript_whole_warm_per_second", "whole jobs a second in TypeScript, warm: check with zod, read a row, POST, update the row", "{:,.0f}"),
     ("python_whole_warm_per_second", "whole jobs a second in Python, warm: check with pydantic, read a row, call Stripe, update the row", "{:,.0f}"),
+    ("rust_sqlx_warm_per_second", "whole jobs a second in Rust with sqlx in the sandbox, warm", "{:,.0f}"),
     ("rust_receiver_warm_per_second", "whole jobs a second in the receiver for Rust, warm: the code of apalis's job", "{:,.0f}"),
     ("javascript_receiver_warm_per_second", "whole jobs a second in the receiver for Node.js, warm: the code of BullMQ's job", "{:,.0f}"),
     ("python_receiver_warm_per_second", "whole jobs a second in the receiver for Python, warm: the code of Celery's job", "{:,.0f}"),

@@ -11,10 +11,12 @@ import posts
 import updates
 from nginx import Nginx
 from postgres import Postgres
-from processes import Failure, Redis, free_port
-from queues import GUESTS, Hourhand, Job, Peer
+from processes import Failure, Redis, free_port, run
+from queues import GUESTS, ROOT, Hourhand, Job, Peer
 
 RUST_MODULE = GUESTS / "order_charge.wasm"
+SQLX_MODULE = ROOT / "target/ecosystem/wasm32-wasip2/release/order_charge_sqlx.wasm"
+RUST_MODULES = {"rust_whole": RUST_MODULE, "rust_sqlx": SQLX_MODULE}
 # The handlers in TypeScript and Python have this port in their code, because Stripe's client gets its address during the build.
 PORT = 21443
 PAYLOAD = json.dumps({"id": 0, "card": "pm_card_visa", "currency": "eur", "email": "ada@example.com",
@@ -31,7 +33,7 @@ REQUEST = {"amount": 1250, "currency": "eur", "customer": "cus_ada", "payment_me
 JSON_BYTES = len(json.dumps(REQUEST, separators=(",", ":")))
 # Stripe's client sends a form.
 FORM_BYTES = len(urlencode(REQUEST))
-BODY_BYTES = {"rust_whole": JSON_BYTES, "javascript_whole": JSON_BYTES, "javascript_receiver": JSON_BYTES,
+BODY_BYTES = {"rust_whole": JSON_BYTES, "rust_sqlx": JSON_BYTES, "javascript_whole": JSON_BYTES, "javascript_receiver": JSON_BYTES,
               "python_whole": FORM_BYTES, "python_receiver": FORM_BYTES, "rust_receiver": JSON_BYTES}
 
 
@@ -54,8 +56,8 @@ class Charge(posts.Post):
         manifest = post.manifest + 'allow.sql.shop = "autocommit"\n'
         settings = post.settings + updates.SETTINGS % (self.postgres.url, self.connections, "false")
 
-        if self.part == "rust_whole":
-            return Job(RUST_MODULE.stem, PAYLOAD, manifest + f'allow.env.API = "{api}"\n', env, settings)
+        if self.part in RUST_MODULES:
+            return Job(RUST_MODULES[self.part].stem, PAYLOAD, manifest + f'allow.env.API = "{api}"\n', env, settings)
         return Job(post.kind, PAYLOAD, manifest, env, settings)
 
     @contextmanager
@@ -67,6 +69,11 @@ class Charge(posts.Post):
         paid = int(self.postgres.ask(f"select count(paid_at) from orders where payment = '{PAYMENT['id']}'"))
         if paid != count:
             raise Failure(f"expected {count} paid orders, got {paid}")
+
+
+def build_sqlx_module() -> Path:
+    run(["scripts/build/ecosystem.sh", "wasm32-wasip2", "--release", "--package", SQLX_MODULE.stem], ROOT, patience_s=1_200)
+    return SQLX_MODULE
 
 
 def charge(part: str, authority: Path, postgres: Postgres, connections: int) -> Charge:

@@ -47,6 +47,10 @@ impl AsyncHost {
         }
 
         let waited = timeout.unwrap_or_default();
+        // A real database needs real time, or each timeout around a statement would end first.
+        if recorder::needs_tokio() {
+            std::thread::sleep(waited);
+        }
         self.now = self.now.saturating_add(waited);
         recorder::advance_clock(waited);
         WaitEnd::TimedOut

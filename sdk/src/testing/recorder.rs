@@ -32,6 +32,8 @@ pub(super) struct RecordingHost {
     cancellation_polls: Cell<u32>,
     http: HttpMock,
     sql: sql::SqlMock,
+    /// The URLs of real databases, by their names.
+    pub(super) database_urls: BTreeMap<String, String>,
     pub(super) logs: RefCell<Vec<LogLine>>,
     pub(super) progress: RefCell<Vec<Progress>>,
     pub(super) jobs: RefCell<FollowUpJobs>,
@@ -58,6 +60,7 @@ impl RecordingHost {
             cancellation_polls: Cell::new(0),
             http,
             sql,
+            database_urls: BTreeMap::new(),
             logs: RefCell::default(),
             progress: RefCell::default(),
             jobs: RefCell::new(FollowUpJobs::new(job, 0)),
@@ -79,6 +82,9 @@ struct RestoreHostGuard(Option<Rc<RecordingHost>>);
 
 impl Drop for RestoreHostGuard {
     fn drop(&mut self) {
+        #[cfg(feature = "postgres")]
+        crate::task::tokio_runtime::shut_down();
+
         HOST.set(self.0.take());
     }
 }
@@ -192,4 +198,20 @@ pub(crate) fn sql(database: &str, text: &str, parameters: Vec<Value>) -> Result<
     let answer = host.sql.answer(&statement);
     host.statements.borrow_mut().push(statement);
     answer
+}
+
+#[cfg(feature = "postgres")]
+#[track_caller]
+pub(crate) fn database_url(database: &str) -> String {
+    match current_host().and_then(|host| host.database_urls.get(database).cloned()) {
+        Some(url) => url,
+        None => {
+            panic!("the test has no URL for the database {database:?}: see TestHost::database_url")
+        }
+    }
+}
+
+/// Only a test with a real database runs on tokio. Cargo may turn the feature on for other crates' tests too.
+pub(crate) fn needs_tokio() -> bool {
+    current_host().is_some_and(|host| !host.database_urls.is_empty())
 }

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use serde_json::json;
 
@@ -14,23 +15,31 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::check;
 use hourhand_harness::paths;
 use hourhand_harness::servers::database::DatabaseKind::Postgres;
-use hourhand_harness::servers::mock_http::MockHttpServer;
+use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
 use hourhand_harness::test_store::StoreKind;
 
-fn source(path: &str) -> String {
+pub(crate) fn source(path: &str) -> String {
     let directory = paths::repository().join("guest-examples/ecosystem");
     fs::read_to_string(directory.join(path)).unwrap()
 }
 
-fn target_dir() -> PathBuf {
+pub(crate) fn target_dir() -> PathBuf {
     paths::repository().join("target/ecosystem")
 }
 
+pub(crate) fn build_command(target: &str, package: &str) -> Command {
+    let mut command = Command::new(paths::repository().join("scripts/build/ecosystem.sh"));
+    command.args([target, "--package", package]);
+    command
+}
+
 /// Builds a module, and copies it into the handlers directory.
-fn install(here: &Hourhand, name: &str, cargo_flags: &[&str]) {
-    let script = paths::repository().join("scripts/build/ecosystem.sh");
+pub(crate) fn install(here: &Hourhand, target: &str, name: &str, cargo_flags: &[&str]) {
     check(
-        &Command::new(script).args(cargo_flags).output().unwrap(),
+        &build_command(target, name)
+            .args(cargo_flags)
+            .output()
+            .unwrap(),
         0,
         "",
     );
@@ -41,7 +50,7 @@ fn install(here: &Hourhand, name: &str, cargo_flags: &[&str]) {
         "debug"
     };
     let file = format!("{name}.wasm");
-    let built = target_dir().join(format!("wasm32-wasip1/{profile}/{file}"));
+    let built = target_dir().join(format!("{target}/{profile}/{file}"));
     fs::copy(built, here.handlers().join(&file)).unwrap();
 
     // This compiles it into the cache, which can take longer than a test waits for a runner.
@@ -66,7 +75,7 @@ fn object_store_downloads_and_uploads_with_valid_signatures() {
 
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    install(&here, "report_archive", &[]);
+    install(&here, "wasm32-wasip1", "report_archive", &[]);
     here.settings("secrets = { s3_key_id.env = 'KEY_ID', s3_secret.env = 'SECRET' }\nceiling.private = ['127.0.0.0/8']");
     let manifest =
         source("report_archive/report_archive.toml").replace("https://s3.example", &server.url(""));
@@ -94,6 +103,40 @@ fn object_store_downloads_and_uploads_with_valid_signatures() {
 }
 
 #[test]
+#[ignore = "it compiles many crates: make crates"]
+fn the_aws_sdk_signs_and_retries_a_message() {
+    let answers = AtomicUsize::new(0);
+    let server = MockHttpServer::start(move |_| match answers.fetch_add(1, SeqCst) {
+        0 => MockReply::status(503),
+        _ => MockReply::text(r#"{"MessageId": "m-1"}"#),
+    });
+
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    install(&here, "wasm32-wasip1", "order_event", &["--release"]);
+    here.settings("secrets = { aws_key_id.env = 'KEY_ID', aws_secret.env = 'SECRET' }\nceiling.private = ['127.0.0.0/8']");
+    let manifest = source("order_event/order_event.toml");
+    here.manifest(
+        "order_event",
+        &manifest.replace("https://sqs.eu-central-1.amazonaws.com", &server.url("")),
+    );
+
+    let _runner = here.runner_with(&[], &[("KEY_ID", s3::KEY_ID), ("SECRET", s3::SECRET)]);
+    here.ok(&["enqueue", "order_event", "7", "--id", "event"]);
+    assert_eq!(here.job_in("event", "completed")["result"], "\"m-1\"");
+
+    let requests = server.requests();
+    assert_eq!(requests.len(), 2);
+    assert!(
+        requests[1]
+            .header("authorization")
+            .unwrap()
+            .starts_with("AWS4-HMAC-SHA256 ")
+    );
+}
+
+#[test]
+#[ignore = "it compiles many crates: make crates"]
 fn sea_orm_writes_one_invoice_although_the_store_loses_the_completion() {
     let db = Postgres.start();
     db.sql(&source("order_invoice/schema.sql"));
@@ -101,7 +144,7 @@ fn sea_orm_writes_one_invoice_although_the_store_loses_the_completion() {
 
     let mut store = StoreKind::Sqlite.start_durable();
     let here = Hourhand::patient(&store.url(), &[]);
-    install(&here, "order_invoice", &[]);
+    install(&here, "wasm32-wasip1", "order_invoice", &[]);
     here.settings(&db.settings());
     here.manifest("order_invoice", &source("order_invoice/order_invoice.toml"));
     here.ok(&["enqueue", "order_invoice", "7", "--id", "known"]);
@@ -135,7 +178,7 @@ fn each_crate_that_the_manual_recommends_works_in_a_job() {
     let site = Site::new(Postgres);
 
     // Without optimisation, flate2 overflows the stack of a new project.
-    install(&site.here, "trials", &["--release", "--package", "trials"]);
+    install(&site.here, "wasm32-wasip1", "trials", &["--release"]);
 
     site.here.manifest(
         "trials",

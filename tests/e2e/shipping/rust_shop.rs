@@ -171,7 +171,7 @@ fn the_shop_serves_through_a_hot_reload_and_a_rollback() {
             "sed -i 's/(&label, job.id)/(label.to_uppercase(), job.id)/' jobs/src/shipping.rs",
         );
         shop.run("sed -i 's/select state,/select upper(state) as state,/' jobs/src/reports.rs");
-        assert_eq!(shop.run(&readme[2].text()).matches("replaced").count(), 3);
+        assert_eq!(shop.run(&readme[2].text()).matches("replaced").count(), 2);
         shop.wait_for(newest_label, "PAR");
 
         shop.run("hourhand handler rollback ship_order");

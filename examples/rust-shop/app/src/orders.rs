@@ -28,11 +28,8 @@ pub async fn checkout(
     Json(order): Json<NewOrder>,
 ) -> Result<Json<i64>, ServerError> {
     let mut tx = app.pool.begin().await?;
-    let id = sqlx::query_scalar("insert into orders (email, cents) values ($1, $2) returning id")
-        .bind(order.email.to_string())
-        .bind(i64::from(order.cents))
-        .fetch_one(&mut *tx)
-        .await?;
+    let created = shop_db::create(&mut *tx, order.email.as_ref(), order.cents.into()).await?;
+    let id = created.id;
 
     let timeout = CloseOrder { id }.job().id(timeout_id(id));
     insert(&mut tx, OUTBOX.enqueue(&timeout.delay(TIME_TO_PAY))?).await?;
@@ -46,9 +43,7 @@ pub async fn pay(
     Path(id): Path<i64>,
 ) -> Result<(StatusCode, &'static str), ServerError> {
     let mut tx = app.pool.begin().await?;
-    let pay = "update orders set state = 'paid' where id = $1 and state = 'unpaid'";
-    let paid = sqlx::query(pay).bind(id).execute(&mut *tx).await?;
-    if paid.rows_affected() == 0 {
+    if shop_db::pay(&mut *tx, id).await?.is_none() {
         return Ok((StatusCode::CONFLICT, "no unpaid order has this id"));
     }
 

@@ -3,14 +3,14 @@
 use hourhand_jobs::Permanent;
 use hourhand_jobs::receiver::JobContext;
 use lettre::{AsyncTransport, Message};
+use shop_db::Order;
 use shop_types::SendReceipt;
 
 use crate::App;
 
 /// A crash just after the delivery repeats the mail. It then has the same `Message-ID`, by which many mailboxes drop it.
 pub async fn send_receipt(app: App, ctx: JobContext, job: SendReceipt) -> anyhow::Result<()> {
-    let query = sqlx::query_as("select email, cents from orders where id = $1").bind(job.id);
-    let (email, cents): (String, i64) = query.fetch_one(&app.pool).await?;
+    let Order { email, cents, .. } = shop_db::find(&app.pool, job.id).await?;
 
     let mail = Message::builder()
         .message_id(Some(format!("<{}@shop.example>", ctx.webhook_id())))

@@ -12,7 +12,7 @@ pub(crate) mod exceeded_limit;
 pub(crate) mod guest;
 pub(crate) mod imports;
 pub(crate) mod log;
-mod missing_feature;
+pub(crate) mod missing_feature;
 pub(crate) mod output;
 pub(crate) mod preview1;
 mod random;

@@ -23,6 +23,7 @@ use self::gateway::RecordReplayGateway;
 use self::http::{GuestHttpState, HttpOutsideStepCheck};
 use self::jobs::ChildJobBuffer;
 use self::linkers::HostFunctionName;
+use self::sql::endpoint::PostgresEndpoint;
 use self::state::HandlerStateBuffer;
 use crate::GuestJob;
 use crate::grants::Grants;
@@ -62,6 +63,8 @@ pub(crate) struct AttemptCapabilityData {
     jobs: Option<Box<ChildJobBuffer>>,
     /// `None` until the first access.
     state: Option<Box<HandlerStateBuffer>>,
+    /// `None` until a driver connects.
+    postgres_endpoint: Option<Box<PostgresEndpoint>>,
     /// `None` for a handler without steps.
     steps: Option<Box<steps::WorkflowStepCursor>>,
 }
@@ -88,6 +91,7 @@ impl AttemptCapabilityData {
             http,
             jobs,
             state: None,
+            postgres_endpoint: None,
             steps,
         }
     }

@@ -1,6 +1,7 @@
 //! The connections and transactions of one attempt, and their commit or rollback.
 
 mod keep_alive;
+mod relayed;
 mod statements;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -69,7 +70,7 @@ pub struct DatabaseAttempt {
 
 #[derive(Default)]
 struct DatabaseAttemptState {
-    /// One at most, except in a rehearsal.
+    /// One at most, apart from those of a rehearsal, and those that the handler's own driver has begun.
     transactions: Vec<AttemptTransaction>,
     /// The database of a step's `write` grant, until the step has a transaction there.
     unconnected_database: Option<Arc<Database>>,
@@ -92,6 +93,11 @@ struct DatabaseAttemptState {
 }
 
 impl DatabaseAttemptState {
+    fn transaction_in(&mut self, database: &Arc<Database>) -> Option<&mut AttemptTransaction> {
+        let mut transactions = self.transactions.iter_mut();
+        transactions.find(|transaction| Arc::ptr_eq(&transaction.database, database))
+    }
+
     /// How long a statement may wait for a connection. The wait is limited while the attempt holds
     /// another connection, because two attempts could deadlock.
     fn pool_timeout(&self) -> Option<Duration> {

@@ -476,6 +476,7 @@ pub(crate) fn internal_query<'a>(text: &'a str, parameters: &'a [SqlValue]) -> D
         parameters,
         checks: ValueChecks::default(),
         limits: internal_limits(),
+        relayed: None,
     }
 }
 

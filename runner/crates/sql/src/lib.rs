@@ -16,6 +16,7 @@ pub mod outbox;
 mod pool;
 mod postgres;
 pub mod receipts;
+pub mod relay;
 pub mod rules;
 mod settings;
 mod sqlite;

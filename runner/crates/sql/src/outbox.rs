@@ -340,6 +340,7 @@ impl OutboxTableConnection {
             text,
             parameters,
             checks: ValueChecks::default(),
+            relayed: None,
             limits: StatementLimits {
                 bytes_max: i32::MAX as usize,
                 ..internal_limits()

@@ -4,6 +4,7 @@
 //! transaction, inserts the receipt and runs the statement. The second writes the outcome, commits
 //! and resets the session.
 
+pub(crate) mod binary;
 mod errors;
 mod literals;
 mod login;
@@ -11,6 +12,7 @@ mod misread;
 mod own_statements;
 mod pipeline;
 mod prepared;
+mod relayed;
 mod types;
 mod values;
 mod wire;
@@ -28,9 +30,13 @@ use self::own_statements::{PROBE, PostgresServerInfo, PostgresSettingScope};
 use self::pipeline::{
     PipelineReply, PostgresPipelineClient, SqlPipelineStep, SqlPipelineStepRole, TransactionStatus,
 };
+pub(crate) use self::relayed::{STATEMENT_SAVEPOINT, TRANSACTION_SAVEPOINT};
 use self::types::TypeCatalogCache;
+pub(crate) use self::wire::PostgresMessageReader;
 use crate::address::ServerConnectOptions;
-use crate::driver::{AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery};
+use crate::driver::{
+    AttemptConnectionOptions, CONNECT_TIMEOUT, DriverConnection, DriverQuery, RelayFrame,
+};
 use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Receipt};
 use crate::{
@@ -62,6 +68,8 @@ struct PostgresConnection {
     time_zone: SqlValue,
     /// Whether the settings or the login have chosen another zone than UTC.
     is_outside_utc: bool,
+    /// Whether `RESET` can make a read-only transaction writable.
+    can_reset_read_only: bool,
     /// Whether the reset waits for the rollback, also between transactions.
     is_in_session: bool,
     /// From the beginning of a transaction until the session has been reset.
@@ -137,6 +145,7 @@ pub(crate) async fn connect(
         search_path: search_path.map_or(SqlValue::Null, SqlValue::Text),
         time_zone: time_zone_parameter(settings),
         is_outside_utc,
+        can_reset_read_only: probe.can_reset_read_only,
         is_in_session: false,
         application_name: SqlValue::Text(login::application_name(server).to_owned()),
         needs_reset: false,
@@ -346,16 +355,19 @@ impl PostgresConnection {
             steps.extend(
                 receipt.map(|receipt| self.insert_receipt_step(receipt, query.limits.deadline)),
             );
-            // Only here is a handler's statement named, because nothing is lost if the pipeline must be repeated.
-            steps.push(
-                SqlPipelineStep::unnamed(
-                    SqlPipelineStepRole::Statement,
-                    query.text,
-                    query.parameters,
-                )
-                .with_types(self.parameter_type_cache.get_or_guess(query))
-                .named_if_possible(&mut self.session.prepared),
-            );
+            match query.relayed {
+                Some(relayed) => steps.extend(self.relayed_steps(query, relayed)),
+                // Only here is a handler's statement named, because nothing is lost if the pipeline must be repeated.
+                None => steps.push(
+                    SqlPipelineStep::unnamed(
+                        SqlPipelineStepRole::Statement,
+                        query.text,
+                        query.parameters,
+                    )
+                    .with_types(self.parameter_type_cache.get_or_guess(query))
+                    .named_if_possible(&mut self.session.prepared),
+                ),
+            }
             if commits {
                 steps.extend(self.commit_steps(None));
             }
@@ -434,7 +446,10 @@ impl PostgresConnection {
             self.open_transaction(TransactionAccessMode::ReadWrite, None, query.limits)
                 .await?;
         }
-        let statement = self.committing_statement_step(query).await?;
+        let statement = match query.relayed {
+            Some(relayed) => SqlPipelineStep::relayed(query.text, relayed),
+            None => self.committing_statement_step(query).await?,
+        };
         self.rollback().await?;
 
         let mut steps = self.begin_steps(
@@ -442,6 +457,9 @@ impl PostgresConnection {
             PostgresSettingScope::Session,
             query.limits.deadline,
         );
+        if let Some(relayed) = query.relayed {
+            steps.extend(self.settings_steps(relayed.call.settings));
+        }
         steps.push(SqlPipelineStep::unnamed(
             SqlPipelineStepRole::Commit,
             "commit",
@@ -541,6 +559,7 @@ impl DriverConnection for PostgresConnection {
                 0,
                 SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, "begin read only", &[]),
             );
+            steps.extend(self.read_only_check_step());
             steps.push(SqlPipelineStep::unnamed(
                 SqlPipelineStepRole::Commit,
                 "commit",
@@ -662,7 +681,12 @@ impl DriverConnection for PostgresConnection {
         receipt: Option<Receipt<'_>>,
         first: DriverQuery<'_>,
     ) -> Result<ResultSet, SqlDriverError> {
-        let mode = TransactionAccessMode::ReadWrite;
+        let mode = match first.relayed.map(|relayed| relayed.frame) {
+            Some(RelayFrame::BeginsTransaction(modes)) => {
+                TransactionAccessMode::read_only_if(modes.is_read_only)
+            }
+            _ => TransactionAccessMode::ReadWrite,
+        };
         let result = self
             .begin_with_statement(mode, PipelineCommitTiming::Later, receipt, first)
             .await;
@@ -671,7 +695,10 @@ impl DriverConnection for PostgresConnection {
 
     async fn run(&mut self, query: DriverQuery<'_>) -> Result<ResultSet, SqlDriverError> {
         check_sendable(query.text, query.parameters)?;
-        let steps = [self.statement_step(query).await?];
+        let steps = match query.relayed {
+            Some(relayed) => self.relayed_steps(query, relayed),
+            None => vec![self.statement_step(query).await?],
+        };
         let reply = self
             .session
             .run_pipeline(&steps, Some(query.limits))

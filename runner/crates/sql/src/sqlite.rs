@@ -144,6 +144,7 @@ impl SqliteConnection {
 
         self.on_thread(move |session| {
             let query = DriverQuery {
+                relayed: None,
                 text: &text,
                 parameters: &parameters,
                 checks,

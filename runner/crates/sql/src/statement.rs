@@ -16,6 +16,7 @@ pub(crate) use self::bind::BoundStatement;
 pub use self::isolation::IsolationLevel;
 pub(crate) use self::tokenized::{SurroundingTokens, TokenizedStatement};
 pub use self::tokens::{SqlToken, tokens};
+use crate::relay::{RelayedAction, RelayedCall};
 use crate::{DatabaseAccess, RefusedStatementError, SqlDialect, SqlValue};
 
 /// A word is cut to this length before it is copied. Every keyword is shorter.
@@ -32,6 +33,8 @@ pub struct Statement<'a> {
     pub name_ranges: &'a [Range<usize>],
     /// For a `.sql` handler: all statements of its file, which are one session. Otherwise empty.
     pub file: &'a [Statement<'a>],
+    /// For a statement of the handler's own driver. Then `parameters` are only for journals and masks.
+    pub relayed: Option<&'a RelayedCall<'a>>,
 }
 
 impl<'a> Statement<'a> {
@@ -42,7 +45,14 @@ impl<'a> Statement<'a> {
             parameters: &[],
             name_ranges: &[],
             file: &[],
+            relayed: None,
         }
+    }
+
+    /// Whether a handler's driver only asks for the types of its parameters and columns.
+    pub fn is_only_described(&self) -> bool {
+        self.relayed
+            .is_some_and(|call| matches!(call.action, RelayedAction::Describe(_)))
     }
 
     /// Rejects `BEGIN`, `COMMIT` and the like, and detects a rollback to a savepoint.

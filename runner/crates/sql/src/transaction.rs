@@ -7,10 +7,12 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_util::attempt_clock::AttemptClock;
 
 use crate::database::{
-    Database, internal_query, read_internal, with_timeout, with_timeout_after, write_internal,
+    Database, internal_limits, internal_query, read_internal, with_timeout, with_timeout_after,
+    write_internal,
 };
 use crate::driver::{DriverQuery, ValueChecks};
 use crate::pool::ConnectionPoolSlot;
+use crate::postgres::TRANSACTION_SAVEPOINT;
 use crate::rules::{INCOMPLETE_ROLLBACK, commit_after_failure};
 use crate::verdict::StatementError;
 use crate::{
@@ -38,9 +40,20 @@ pub(crate) struct AttemptTransaction {
     pub(crate) clock: Option<AttemptClock>,
     /// The error of a statement. Only a rollback to a savepoint clears it.
     pub(crate) statement_error: Option<String>,
+    /// The open transaction of the handler's own driver.
+    pub(crate) relayed: Option<RelayedTransaction>,
     /// In a rehearsal: a savepoint has the writes of earlier steps.
     has_step_savepoint: bool,
     has_incomplete_rollback: bool,
+}
+
+/// What a transaction of the handler's own driver is on the server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RelayedTransaction {
+    /// A savepoint in the attempt's transaction.
+    Savepoint,
+    /// The whole transaction, which has no receipt.
+    Whole,
 }
 
 impl AttemptTransaction {
@@ -60,6 +73,7 @@ impl AttemptTransaction {
             deadline: monotonic(),
             clock: None,
             statement_error: None,
+            relayed: None,
             has_step_savepoint: false,
             has_incomplete_rollback: false,
         }
@@ -99,11 +113,55 @@ impl AttemptTransaction {
             parameters: &[],
             checks: ValueChecks::default(),
             limits,
+            relayed: None,
         };
         match self.run(query).await {
             Ok(_) | Err(StatementError::ForHandler(_)) => Ok(()),
             Err(StatementError::EndsAttempt(verdict)) => Err(verdict),
         }
+    }
+
+    /// Undoes what came after a savepoint, and releases it. If the server rejects that, the transaction can't commit.
+    pub(crate) async fn undo_savepoint(
+        &mut self,
+        name: &str,
+    ) -> Result<(), DatabaseAttemptVerdict> {
+        let limits = StatementLimits {
+            deadline: self.current_deadline(),
+            ..internal_limits()
+        };
+
+        for command in ["rollback to", "release"] {
+            self.run_ignoring_rejection(&format!("{command} {name}"), limits)
+                .await?;
+            if !self.is_open() {
+                let reason =
+                    "the transaction has ended during a rollback to a savepoint".to_owned();
+                return Err(DatabaseAttemptVerdict::failed(&self.database, reason));
+            }
+        }
+        Ok(())
+    }
+
+    /// Rolls back the transaction of the handler's own driver, if one is open.
+    pub(crate) async fn roll_back_relayed(&mut self) -> Result<(), DatabaseAttemptVerdict> {
+        match self.relayed.take() {
+            Some(RelayedTransaction::Savepoint) => {
+                self.undo_savepoint(TRANSACTION_SAVEPOINT).await?
+            }
+            Some(RelayedTransaction::Whole) => self.roll_back().await,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Commits a whole transaction of the handler's own driver, which gets the error of a deferred constraint.
+    pub(crate) async fn commit_relayed(&mut self) -> Result<(), StatementError> {
+        self.relayed = None;
+        self.idle_since = None;
+
+        let committed = self.slot.commit(None).await;
+        committed.map_err(|error| StatementError::classify(&self.database, error))
     }
 
     /// Begins the transaction, inserts the receipt and runs the first statement.
@@ -209,7 +267,7 @@ impl AttemptTransaction {
     /// Commits, with the outcome in the receipt. A job without statements also gets a receipt, for
     /// the keys of its follow-up jobs.
     pub(crate) async fn commit(&mut self, outcome: &[u8]) -> Result<(), DatabaseAttemptVerdict> {
-        self.check_may_commit()?;
+        self.prepare_commit().await?;
         if !self.is_open() && self.job.is_some() {
             self.begin_with_receipt().await?;
         }
@@ -242,7 +300,7 @@ impl AttemptTransaction {
 
     /// For a rehearsal: fails as a commit would, and stays open.
     pub(crate) async fn check_commit(&mut self) -> Result<(), DatabaseAttemptVerdict> {
-        self.check_may_commit()?;
+        self.prepare_commit().await?;
         if !self.is_open() {
             return Ok(());
         }
@@ -262,6 +320,7 @@ impl AttemptTransaction {
     /// For a rehearsal: keeps or undoes the writes of a step. False if those of earlier steps are lost.
     pub(crate) async fn end_step(&mut self, is_undone: bool) -> bool {
         self.statement_error = None;
+        self.relayed = None;
         self.has_step_savepoint |= self.is_open() && !is_undone;
         if !self.has_step_savepoint {
             self.roll_back().await;
@@ -277,15 +336,22 @@ impl AttemptTransaction {
         self.is_open() && self.run(query).await.is_ok()
     }
 
-    /// Fails if the handler has ignored a failed statement, or was idle for too long.
-    fn check_may_commit(&self) -> Result<(), DatabaseAttemptVerdict> {
+    /// Fails if the handler has ignored a failed statement, or was idle for too long. Rolls back a transaction that its
+    /// driver has left open, as the end of a connection would.
+    async fn prepare_commit(&mut self) -> Result<(), DatabaseAttemptVerdict> {
         if let Some(error) = &self.statement_error {
             return Err(DatabaseAttemptVerdict::failed(
                 &self.database,
                 commit_after_failure(error),
             ));
         }
-        self.check_idle()
+        self.check_idle()?;
+
+        // Boxed, so that the future of a usual commit stays small.
+        if self.relayed.is_some() {
+            Box::pin(self.roll_back_relayed()).await?;
+        }
+        Ok(())
     }
 
     /// Since when the server has got nothing in the open transaction. `None` if none is open.
@@ -343,6 +409,7 @@ impl AttemptTransaction {
 
     /// Ends the transaction, and a statement that was left running.
     pub(crate) async fn roll_back(&mut self) {
+        self.relayed = None;
         if self.idle_since.take().is_some() {
             drop(with_timeout(self.slot.rollback()).await);
             self.has_incomplete_rollback |= self.slot.has_incomplete_rollback();

@@ -5,6 +5,7 @@ use serde::de::IgnoredAny;
 
 use crate::SqlDriverError;
 use crate::mysql::rfc3339_to_utc;
+use crate::relay::RelayedAnswer;
 
 /// The most rows of one answer.
 pub const ROWS_MAX: usize = 10_000;
@@ -113,6 +114,8 @@ pub struct ResultSet {
     pub last_id: Option<u64>,
     /// Whether all values are left out, by [`OversizeResultPolicy::DropRows`].
     pub is_dropped: bool,
+    /// The answer to a relayed statement, in place of `values`.
+    pub relayed: Option<Box<RelayedAnswer>>,
 }
 
 impl ResultSet {

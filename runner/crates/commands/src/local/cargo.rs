@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-pub use self::build::BuildPurpose;
+pub use self::build::{BuildPurpose, WasmTarget};
 pub use self::package::{CargoDependency, CargoPackage};
 
 /// The profile of handlers in an application's workspace. A project of nothing but handlers may use `release`.
@@ -127,8 +127,10 @@ impl CargoWorkspace {
     /// The sources in cargo's dep-info files, which are the only record of the paths of `include_str!`.
     fn files_in_dep_info(&self) -> Vec<PathBuf> {
         let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
-        let profile_dirs = entries(&self.target_directory.join(build::TARGET));
-        let lists = profile_dirs
+        let target_dirs = WasmTarget::ALL.map(|target| self.target_directory.join(target.name()));
+        let lists = target_dirs
+            .iter()
+            .flat_map(|dir| entries(dir))
             .flat_map(|dir| entries(&dir.path()))
             .map(|entry| entry.path())
             .filter(|file| file.extension() == Some("d".as_ref()));

@@ -249,6 +249,14 @@ impl TrialSqlExecutor {
         statement: Statement<'_>,
         state: &mut TrialSqlState,
     ) -> Result<ResultSet, SqlCallError> {
+        if statement.relayed.is_some() {
+            let reason = format!(
+                "a driver needs a real database: add {FLAG} {}=URL",
+                grant.name
+            );
+            return Err(self.log_unmocked(statement, &reason));
+        }
+
         // The dialects differ only in rare forms of comments.
         statement
             .check_lists(SqlDialect::Sqlite)
@@ -309,7 +317,7 @@ impl SqlExecutor for TrialSqlExecutor {
     ) -> Result<ResultSet, SqlCallError> {
         let settings = {
             let state = &mut *self.state.lock();
-            if state.statements.len() < STATEMENTS_KEPT_MAX {
+            if state.statements.len() < STATEMENTS_KEPT_MAX && !statement.is_only_described() {
                 state
                     .statements
                     .push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));

@@ -184,7 +184,7 @@ impl SqlMockRule {
                     values,
                     changed: changed.unwrap_or(0),
                     last_id,
-                    is_dropped: false,
+                    ..ResultSet::default()
                 })
             }
             Some(error) if !has_answer => Err(error.into_error()?),

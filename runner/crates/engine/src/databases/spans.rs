@@ -38,6 +38,10 @@ impl SqlExecutor for TracedSqlExecutor {
         statement: Statement<'_>,
         limits: StatementLimits,
     ) -> Result<ResultSet, SqlCallError> {
+        if statement.is_only_described() {
+            return self.sql_executor.run(grant, statement, limits).await;
+        }
+
         let span = begin_span(&self.trace, &self.databases, grant, statement.text);
         let result = self.sql_executor.run(grant, statement, limits).await;
 

@@ -2,6 +2,8 @@
 //! grant are refused. Modules with such imports load all the same, because the standard libraries of most languages
 //! import all of WASI.
 
+use std::sync::Arc;
+
 use wasmtime::component::{Linker, Resource};
 use wasmtime::{Engine, Error, StoreContextMut};
 use wasmtime_wasi::WasiView;
@@ -11,10 +13,12 @@ use wasmtime_wasi::p2::bindings::io::poll::Host as _;
 use super::checkpoint::interrupt_at_deadline;
 use super::guest::GuestInstanceData;
 use super::{preview1, random};
+use crate::capabilities::sql::endpoint::{self, sockets};
 use crate::capabilities::{self, HostLinkers};
 
-/// The wasmtime-wasi interface whose `poll` function we replace.
+/// The wasmtime-wasi interface whose waits we replace.
 const POLL_INTERFACE: &str = "wasi:io/poll@0.2.12";
+const BLOCK_METHOD: &str = "[method]pollable.block";
 /// Objects that a guest may poll at once. The host keeps the list until one is ready.
 const POLLED_MAX: usize = 10_000;
 
@@ -24,9 +28,12 @@ pub(crate) fn build_linkers(engine: &Engine) -> wasmtime::Result<HostLinkers> {
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
 
     linker.allow_shadowing(true);
-    linker
-        .instance(POLL_INTERFACE)?
-        .func_wrap_async("poll", |store, (list,)| Box::new(bounded_poll(store, list)))?;
+    let mut poll = linker.instance(POLL_INTERFACE)?;
+    poll.func_wrap_async("poll", |store, (list,)| Box::new(bounded_poll(store, list)))?;
+    poll.func_wrap_async(BLOCK_METHOD, |store, (pollable,)| {
+        Box::new(async move { bounded_poll(store, vec![pollable]).await.map(drop) })
+    })?;
+    sockets::link(&mut linker)?;
     random::link(&mut linker)?;
     linker.allow_shadowing(false);
 
@@ -52,8 +59,12 @@ async fn bounded_poll(
     }
 
     let state = store.data_mut();
-    let poll = state.wasi.ctx().table.poll(list);
-    let ready_indexes = interrupt_at_deadline(&state.activity.clock, poll).await?;
+    let activity = Arc::clone(&state.activity);
+    let poll = async {
+        endpoint::serve(state).await?;
+        state.wasi.ctx().table.poll(list).await
+    };
+    let ready_indexes = interrupt_at_deadline(&activity.clock, poll).await?;
     Ok((ready_indexes,))
 }
 
@@ -70,6 +81,9 @@ mod tests {
 
         for (interface, name) in [
             (POLL_INTERFACE, "poll"),
+            (POLL_INTERFACE, BLOCK_METHOD),
+            (sockets::CREATE_INTERFACE, "create-tcp-socket"),
+            (sockets::TCP_INTERFACE, "[method]tcp-socket.start-connect"),
             random::SECURE_BYTES,
             random::INSECURE_BYTES,
         ] {

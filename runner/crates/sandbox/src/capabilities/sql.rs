@@ -1,7 +1,8 @@
-//! The application's databases: the interface `sql` of `wit/job.wit`.
+//! The application's databases: the interface `sql` of `wit/job.wit`, and an endpoint for a handler's own driver.
 //!
 //! Connections and transactions belong to the attempt's [`SqlExecutor`](hourhand_sql::SqlExecutor).
 
+pub(crate) mod endpoint;
 pub(crate) mod grant;
 mod host;
 pub(crate) mod log;

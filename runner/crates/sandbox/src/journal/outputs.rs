@@ -146,6 +146,14 @@ impl RecordedOutputs {
         Some(message)
     }
 
+    /// Its statements, without those that a driver has only had described.
+    pub fn executed_statements(&self) -> Vec<&RecordedStatement> {
+        self.statements
+            .iter()
+            .filter(|statement| !statement.is_description())
+            .collect()
+    }
+
     /// Whether the run completed or snoozed.
     pub fn is_success(&self) -> bool {
         ["completed", "snoozed"].contains(&&*self.end)
@@ -218,10 +226,10 @@ impl RecordedOutputs {
 
         first_difference(
             "statement",
-            &self.statements,
-            &other.statements,
-            RecordedStatement::summary,
-            RecordedStatement::difference,
+            &self.executed_statements(),
+            &other.executed_statements(),
+            |statement| statement.summary(),
+            |old, new| old.difference(new),
         )
     }
 

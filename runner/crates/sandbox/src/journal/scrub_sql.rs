@@ -65,6 +65,11 @@ impl SecretScrubber {
     ) {
         self.redact(&mut statement.text);
         for value in &mut statement.parameters {
+            // No text shows whether a driver's binary value, such as a range, is a hidden one.
+            if statement.relayed.is_some() && value.is_bytes() && !self.pointers().is_empty() {
+                *value = RecordedSqlValue::default();
+            }
+
             self.redact_value("a parameter", value.blob_mut(), left_out);
             visit_text(value.blob_mut(), &mut |text| self.redact(text));
 
@@ -221,6 +226,7 @@ pub(super) fn visit_texts(answer: &mut RecordedSqlResult, change: &mut dyn FnMut
             changed: _,
             last_id: _,
             is_dropped: _,
+            relayed: _,
         } => {
             // A column without a name is named after its expression.
             for (name, _) in columns {

@@ -14,7 +14,7 @@ pub(crate) struct SeededRng {
 }
 
 impl SeededRng {
-    pub(super) fn new(seed: [u8; 32], name: &'static str) -> Self {
+    pub(crate) fn new(seed: [u8; 32], name: &'static str) -> Self {
         Self {
             seed,
             name,

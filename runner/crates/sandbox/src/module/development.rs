@@ -109,6 +109,8 @@ impl<'a> CodeAndDebugSections<'a> {
                 Payload::CustomSection(section) => {
                     _ = sections.custom.insert(section.name(), section.data())
                 }
+                // In a component, the handler's module comes first.
+                Payload::End(_) => break,
                 _ => {}
             }
         }

@@ -34,12 +34,12 @@ const NO_TRIAL_ADVICE: &str = "a trial cannot run this as the job would, and the
 
 /// A checked statement of a handler, with its database and the query that is sent for it.
 #[derive(Clone, Copy)]
-struct OutgoingStatement<'a> {
-    database: &'a Arc<Database>,
-    dialect: SqlDialect,
-    access: DatabaseAccess,
-    statement: Statement<'a>,
-    query: DriverQuery<'a>,
+pub(super) struct OutgoingStatement<'a> {
+    pub(super) database: &'a Arc<Database>,
+    pub(super) dialect: SqlDialect,
+    pub(super) access: DatabaseAccess,
+    pub(super) statement: Statement<'a>,
+    pub(super) query: DriverQuery<'a>,
 }
 
 /// Checks a statement, and writes it for its dialect. The first one decides the isolation level of the attempt.
@@ -72,7 +72,7 @@ fn check_and_bind<'a>(
 }
 
 /// Rejects a statement that a trial would run differently, or could not roll back.
-fn check_fit_for_trial(
+pub(super) fn check_fit_for_trial(
     statements: &[Statement<'_>],
     dialect: SqlDialect,
     access: DatabaseAccess,
@@ -193,6 +193,19 @@ impl DatabaseAttempt {
             .dialect()
             .map_err(|outage| DatabaseAttemptVerdict::report_outage(database, &outage))?;
 
+        if let Some(call) = statement.relayed {
+            // Boxed, so that the future of other statements stays small.
+            return Box::pin(self.relay(database, access, statement, call, limits, state)).await;
+        }
+        if state
+            .transaction_in(database)
+            .is_some_and(|open| open.relayed.is_some())
+        {
+            return Err(StatementError::invalid(
+                "a transaction of the handler's driver is open in this database: await its commit or rollback first".to_owned(),
+            ));
+        }
+
         state.statement_count += 1;
 
         let (effect, bound) =
@@ -213,6 +226,7 @@ impl DatabaseAttempt {
             parameters: &bound.parameters,
             checks,
             limits,
+            relayed: None,
         };
         let outgoing = OutgoingStatement {
             database,
@@ -314,7 +328,7 @@ impl DatabaseAttempt {
 
     /// Runs a statement that commits by itself. Retries after a conflict or a lost connection, if the
     /// statement has surely changed nothing.
-    async fn run_with_autocommit(
+    pub(super) async fn run_with_autocommit(
         &self,
         outgoing: OutgoingStatement<'_>,
         state: &mut DatabaseAttemptState,
@@ -383,7 +397,7 @@ impl DatabaseAttempt {
     }
 
     /// The attempt's transaction in the statement's database. The first use acquires a connection.
-    async fn transaction_for<'a>(
+    pub(super) async fn transaction_for<'a>(
         &self,
         outgoing: OutgoingStatement<'_>,
         state: &'a mut DatabaseAttemptState,
@@ -402,10 +416,16 @@ impl DatabaseAttempt {
                     state,
                 )
                 .await?;
-            let transaction =
-                AttemptTransaction::new(Arc::clone(outgoing.database), slot, self.job.clone());
-            state.transactions.push(transaction);
-            state.unconnected_database = None;
+            let has_receipt = outgoing.access == DatabaseAccess::Write;
+            let job = self.job.clone().filter(|_| has_receipt);
+            state.transactions.push(AttemptTransaction::new(
+                Arc::clone(outgoing.database),
+                slot,
+                job,
+            ));
+            if has_receipt {
+                state.unconnected_database = None;
+            }
         }
 
         let index = existing_index.unwrap_or(state.transactions.len() - 1);
@@ -481,7 +501,7 @@ impl DatabaseAttempt {
     }
 
     /// A statement's limits after its wait for a connection, which has moved the deadline.
-    fn current_limits(&self, mut limits: StatementLimits) -> StatementLimits {
+    pub(super) fn current_limits(&self, mut limits: StatementLimits) -> StatementLimits {
         if let Some(clock) = self.clock.get() {
             limits.deadline = clock.deadline();
         }
@@ -578,13 +598,10 @@ impl SqlExecutor for DatabaseAttempt {
             }
         };
 
-        // Any error blocks the commit: the handler's other writes would be incomplete.
-        let transaction = state
-            .transactions
-            .iter_mut()
-            .find(|open| Arc::ptr_eq(&open.database, &database));
+        // Any error blocks the commit: the handler's other writes would be incomplete. A relayed statement has a savepoint.
         if grant.access == DatabaseAccess::Write
-            && let Some(transaction) = transaction
+            && statement.relayed.is_none()
+            && let Some(transaction) = state.transaction_in(&database)
         {
             transaction
                 .statement_error

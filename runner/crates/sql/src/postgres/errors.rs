@@ -69,6 +69,10 @@ impl PostgresConnection {
                 SqlDriverError::Invalid("a statement has deleted the job's receipt".to_owned())
             }
 
+            (DIVISION_BY_ZERO, SqlPipelineStepRole::ReadOnlyCheck) => SqlDriverError::Invalid(
+                "a read-only transaction has written, or taken a transaction id, and is rolled back: grant \"write\"".to_owned(),
+            ),
+
             _ => {
                 error.message += parameter_advice(&error, failure.has_parameters);
                 SqlDriverError::Failed(error)

@@ -14,7 +14,8 @@ use crate::{IsolationLevel, SqlDialect, SqlValue, Statement, TransactionAccessMo
 /// Selects the values for [`PostgresServerInfo`].
 pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
     current_setting('client_connection_check_interval', true) is not null and version() like '%linux%', \
-    pg_is_in_recovery(), current_setting('transaction_read_only')::bool, current_setting('timezone')";
+    pg_is_in_recovery(), current_setting('transaction_read_only')::bool, current_setting('timezone'), \
+    current_setting('server_version_num')::int < 160000";
 
 /// Comes before a handler's first statement. A pooler would drop these settings from a login, or pass them on to its other
 /// clients.
@@ -51,6 +52,9 @@ const OUTCOME_WITHOUT_READ: &str = "with changed as (insert into hourhand_receip
     select 1 / count(outcome), set_config('search_path', current_setting('hourhand.path'), true), \
     set_config('role', current_setting('hourhand.role'), true) from changed";
 
+/// Divides by zero if the transaction has written, so that the server skips the commit.
+const NOTHING_WRITTEN: &str = "select 1 / (pg_catalog.txid_current_if_assigned() is null)::int";
+
 /// After a job's statements on the table, these need the primary key, the other columns and the last right.
 const RECEIPT_CHECKS: [&str; 2] = [
     "insert into hourhand_receipts (job_key, job) values ($1, '') on conflict (job_key) do nothing",
@@ -84,6 +88,8 @@ pub(super) struct PostgresServerInfo {
     pub(super) is_read_only: bool,
     /// Whether the time zone of the login is another than UTC.
     pub(super) is_outside_utc: bool,
+    /// Whether `RESET` can make a read-only transaction writable, as before PostgreSQL 16.
+    pub(super) can_reset_read_only: bool,
 }
 
 impl PostgresServerInfo {
@@ -97,6 +103,7 @@ impl PostgresServerInfo {
             is_standby: is_true(3),
             is_read_only: is_true(4),
             is_outside_utc: matches!(row.get(5), Some(SqlValue::Text(zone)) if !names_utc(zone)),
+            can_reset_read_only: is_true(6),
         }
     }
 }
@@ -130,7 +137,7 @@ impl PostgresConnection {
             .named_if_possible(&mut self.session.prepared)
     }
 
-    fn setup_step(
+    pub(super) fn setup_step(
         &mut self,
         scope: PostgresSettingScope,
         deadline: Monotonic,
@@ -148,7 +155,10 @@ impl PostgresConnection {
     }
 
     /// The step that sets the role, the search path and the application name.
-    fn identity_step(&mut self, scope: PostgresSettingScope) -> SqlPipelineStep<'static> {
+    pub(super) fn identity_step(
+        &mut self,
+        scope: PostgresSettingScope,
+    ) -> SqlPipelineStep<'static> {
         let is_local = SqlValue::Boolean(scope == PostgresSettingScope::Transaction);
         let parameters = vec![
             is_local,
@@ -208,6 +218,12 @@ impl PostgresConnection {
     ) -> Vec<SqlPipelineStep<'static>> {
         let is_read_only = mode == TransactionAccessMode::ReadOnly;
         let begin = match self.isolation {
+            IsolationLevel::RepeatableRead if is_read_only => {
+                "begin isolation level repeatable read read only"
+            }
+            IsolationLevel::Serializable if is_read_only => {
+                "begin isolation level serializable read only"
+            }
             _ if is_read_only => "begin isolation level read committed read only",
             IsolationLevel::ReadUncommitted => "begin isolation level read uncommitted",
             IsolationLevel::ReadCommitted => "begin isolation level read committed",
@@ -286,6 +302,13 @@ impl PostgresConnection {
         steps
     }
 
+    /// The step that keeps a read-only transaction from committing writes, if the server doesn't.
+    pub(super) fn read_only_check_step(&mut self) -> Option<SqlPipelineStep<'static>> {
+        let is_needed = self.can_reset_read_only && !self.asks_to_write;
+        is_needed
+            .then(|| self.cached_step(SqlPipelineStepRole::ReadOnlyCheck, NOTHING_WRITTEN, vec![]))
+    }
+
     /// Commits, and resets the session.
     pub(super) fn commit_steps(
         &mut self,
@@ -306,6 +329,7 @@ impl PostgresConnection {
             steps.extend(self.write_outcome_steps(receipt, outcome));
         }
 
+        steps.extend(self.read_only_check_step());
         steps.push(self.cached_step(SqlPipelineStepRole::Commit, "commit", vec![]));
         steps.extend(self.reset_steps());
         steps

@@ -19,6 +19,8 @@ use super::wire::{
     KEPT_BYTES_MAX, PostgresMessageReader, PostgresMessageStream, TRANSACTION_TIMEOUT,
     protocol_error, tags,
 };
+use crate::driver::RelayedQuery;
+use crate::relay::{RelayedAction, RelayedAnswer, WireBinding, WireColumn, WireParameter};
 use crate::{DbError, ResultSet, ServerNoticeLog, SqlDriverError, SqlValue, StatementLimits};
 
 /// The longest text of a number or a time. Their values take less memory.
@@ -39,6 +41,8 @@ pub(super) enum SqlPipelineStepRole {
     /// Is described, and not run.
     DescribeOnly,
     Outcome,
+    /// Fails if a read-only transaction has written.
+    ReadOnlyCheck,
     Commit,
     /// Cleans the session. Returns true if a handler has left a prepared statement.
     Reset,
@@ -51,6 +55,8 @@ pub(super) struct SqlPipelineStep<'a> {
     /// The types of the parameters, as they are declared to the server.
     types: Vec<Oid>,
     naming: PreparedStatementName,
+    /// What a handler's own driver has asked for. Then `parameters` are only for masks.
+    relayed: Option<RelayedAction<'a>>,
 }
 
 impl<'a> SqlPipelineStep<'a> {
@@ -67,6 +73,26 @@ impl<'a> SqlPipelineStep<'a> {
             types: values::required_types(&parameters),
             parameters,
             naming: PreparedStatementName::Unnamed,
+            relayed: None,
+        }
+    }
+
+    pub(super) fn relayed(text: &'a str, relayed: &'a RelayedQuery<'a>) -> Self {
+        let (role, types) = match relayed.call.action {
+            RelayedAction::Describe(types) => (SqlPipelineStepRole::DescribeOnly, types),
+            RelayedAction::Execute(binding) => (SqlPipelineStepRole::Statement, &binding.types[..]),
+            RelayedAction::Commit | RelayedAction::Rollback => {
+                (SqlPipelineStepRole::Internal, &[][..])
+            }
+        };
+
+        Self {
+            role,
+            text,
+            parameters: relayed.values.into(),
+            types: types.to_vec(),
+            naming: PreparedStatementName::Unnamed,
+            relayed: Some(relayed.call.action),
         }
     }
 
@@ -99,6 +125,10 @@ impl<'a> SqlPipelineStep<'a> {
             let last_typed = self.types.iter().rposition(|oid| *oid != INFERRED);
             let needed = &self.types[..last_typed.map_or(0, |last| last + 1)];
             frontend::parse(name, self.text, needed.iter().copied(), output)?;
+        }
+
+        if let Some(RelayedAction::Execute(binding)) = self.relayed {
+            return encode_relayed_execution(binding, output);
         }
 
         let needs_description = matches!(
@@ -135,6 +165,33 @@ impl<'a> SqlPipelineStep<'a> {
         .map_err(|_| io::ErrorKind::InvalidInput)?;
         frontend::execute("", 0, output)
     }
+}
+
+/// Writes `Bind`, `Describe` and `Execute` for the unnamed statement.
+fn encode_relayed_execution(binding: &WireBinding, output: &mut BytesMut) -> io::Result<()> {
+    let parameters = &binding.parameters;
+    let write_value = |parameter: &WireParameter, output: &mut BytesMut| match &parameter.bytes {
+        Some(bytes) => {
+            output.extend_from_slice(bytes);
+            Ok(IsNull::No)
+        }
+        None => Ok(IsNull::Yes),
+    };
+
+    frontend::bind(
+        "",
+        "",
+        parameters
+            .iter()
+            .map(|parameter| i16::from(parameter.is_binary)),
+        parameters,
+        write_value,
+        binding.binary_columns.iter().copied().map(i16::from),
+        output,
+    )
+    .map_err(|_| io::ErrorKind::InvalidInput)?;
+    frontend::describe(b'P', "", output)?;
+    frontend::execute("", 0, output)
 }
 
 /// The answer to a pipeline.
@@ -197,7 +254,9 @@ impl PipelineProgress {
             role: step.role,
             error,
             may_be_stale: is_reused && !self.is_bound && !is_after_last_step,
-            has_parameters: is_from_handler && !step.parameters.is_empty(),
+            has_parameters: is_from_handler
+                && step.relayed.is_none()
+                && !step.parameters.is_empty(),
             is_parsed: self.is_parsed || is_after_last_step || is_reused,
         }
     }
@@ -302,7 +361,11 @@ impl PostgresPipelineClient {
             if let (tags::DATA_ROW, SqlPipelineStepRole::Statement, Some(limits)) =
                 (tag, step.role, limits)
             {
-                if reply.keeps_next_row(length, limits)? {
+                if step.relayed.is_some() {
+                    reply.count_relayed_row(length, limits)?;
+                    let row = self.wire.read_body(length, length).await?;
+                    reply.relayed_answer().rows.push(row.freeze());
+                } else if reply.keeps_next_row(length, limits)? {
                     let row = self.wire.read_body(length, length).await?;
                     reply.push_row(PostgresMessageReader(&row), limits)?;
                 } else {
@@ -320,6 +383,12 @@ impl PostgresPipelineClient {
                 (tags::NOTICE, _) => self.log_notice(fields, steps),
                 (tags::PARAMETER_DESCRIPTION, _) => {
                     self.record_parameter_types(fields, step, &mut reply)?
+                }
+                (tags::ROW_DESCRIPTION | tags::NO_DATA, role) if step.relayed.is_some() => {
+                    reply.set_relayed_columns(fields)?;
+                    if role == SqlPipelineStepRole::DescribeOnly {
+                        progress.next_step();
+                    }
                 }
                 (tags::ROW_DESCRIPTION, SqlPipelineStepRole::Statement) => {
                     reply.set_columns(fields)?
@@ -456,6 +525,47 @@ impl PipelineReply {
         Ok(())
     }
 
+    fn relayed_answer(&mut self) -> &mut RelayedAnswer {
+        self.rows.relayed.get_or_insert_default()
+    }
+
+    /// Reads a `RowDescription`, or the empty body of `NoData`.
+    fn set_relayed_columns(
+        &mut self,
+        mut fields: PostgresMessageReader<'_>,
+    ) -> Result<(), SqlDriverError> {
+        let mut columns = Vec::new();
+        for _ in 0..fields.read_u16().unwrap_or(0) {
+            self.rows.columns.push((fields.read_text(), String::new()));
+            columns.push(WireColumn {
+                table: fields.read_u32()?,
+                position: fields.read_u16()?,
+                type_oid: fields.read_u32()?,
+                type_size: fields.read_u16()?,
+                type_modifier: fields.read_u32()?,
+                is_binary: fields.read_u16()? == 1,
+            });
+        }
+
+        let parameter_types = std::mem::take(&mut self.parameter_types);
+        let head = &mut self.relayed_answer().head;
+        head.columns = columns;
+        head.parameter_types = parameter_types;
+        Ok(())
+    }
+
+    /// Checks the limits before a row of this length is buffered.
+    fn count_relayed_row(
+        &mut self,
+        length: usize,
+        limits: StatementLimits,
+    ) -> Result<(), SqlDriverError> {
+        self.row_count += 1;
+        self.bytes += length;
+        self.relayed_answer().head.row_count += 1;
+        limits.check_size(self.row_count, self.bytes)
+    }
+
     /// Whether a row of this length is kept. Checks its minimum size before the row is buffered.
     fn keeps_next_row(
         &mut self,
@@ -506,6 +616,9 @@ impl PipelineReply {
                 .next_back()
                 .and_then(|count| count.parse().ok())
                 .unwrap_or(0);
+        }
+        if let Some(answer) = &mut self.rows.relayed {
+            answer.head.command.clone_from(&tag);
         }
         self.command = tag;
     }

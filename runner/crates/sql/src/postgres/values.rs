@@ -22,7 +22,7 @@ pub(super) const NUMERIC: Oid = 1700;
 pub(super) const TEXTS: [Oid; 3] = [25, 1043, 2950];
 const FLOATS: [Oid; 2] = [700, 701];
 pub(super) const JSONS: [Oid; 2] = [114, 3802];
-const TIMESTAMPTZ: Oid = 1184;
+pub(super) const TIMESTAMPTZ: Oid = 1184;
 
 const SECONDS_PER_DAY: i32 = 86_400;
 

@@ -172,7 +172,7 @@ pub(super) fn protocol_error() -> SqlDriverError {
 }
 
 /// The unread part of a body.
-pub(super) struct PostgresMessageReader<'a>(pub(super) &'a [u8]);
+pub(crate) struct PostgresMessageReader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> PostgresMessageReader<'a> {
     pub(super) fn read_bytes(&mut self, length: usize) -> Result<&'a [u8], SqlDriverError> {
@@ -200,7 +200,7 @@ impl<'a> PostgresMessageReader<'a> {
     }
 
     /// A value of a row; `None` for `NULL`.
-    pub(super) fn read_value(&mut self) -> Result<Option<&'a [u8]>, SqlDriverError> {
+    pub(crate) fn read_value(&mut self) -> Result<Option<&'a [u8]>, SqlDriverError> {
         match self.read_u32()? {
             u32::MAX => Ok(None),
             length => self.read_bytes(length as usize).map(Some),

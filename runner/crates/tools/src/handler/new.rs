@@ -12,13 +12,14 @@ use std::{fs, io};
 use clap::Args;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::CommandContext;
+use hourhand_commands::local::cargo::WasmTarget;
 use hourhand_commands::print::output::print_note;
 use hourhand_core::names::Name;
 use language::HandlerLanguage;
 use member::WorkspaceChanges;
 use names::NewHandlerNames;
 use serde_json::json;
-use template::{TemplateVariables, member_files, project_files};
+use template::{TemplateVariables, member_files, project_files, use_sqlx};
 
 use crate::init::ENV_FILE;
 use crate::new_files::CreatedFilesGuard;
@@ -41,9 +42,22 @@ pub struct NewHandlerArgs {
     /// Add a crate to the enclosing Cargo workspace or package, whose members share one SDK
     #[arg(long, conflicts_with = "sdk")]
     member: bool,
+    /// Query PostgreSQL with sqlx or another Rust driver. The crate is then built for wasm32-wasip2
+    #[arg(long)]
+    postgres: bool,
     /// Leave out the sample handler's test cases in fixtures/
     #[arg(long)]
     no_cases: bool,
+}
+
+impl NewHandlerArgs {
+    fn wasm_target(&self) -> WasmTarget {
+        if self.postgres {
+            WasmTarget::Preview2
+        } else {
+            WasmTarget::Preview1
+        }
+    }
 }
 
 /// Runs `handler new`.
@@ -69,7 +83,7 @@ pub(super) fn run(
     let files = files_to_write(args, &names, sdk.as_ref());
     let workspace_changes = args
         .member
-        .then(|| WorkspaceChanges::plan(&names.identifier, &dir))
+        .then(|| WorkspaceChanges::plan(&names.identifier, &dir, args.wasm_target()))
         .transpose()?;
 
     let created = CreatedFilesGuard::write(&dir, &files)?;
@@ -114,6 +128,9 @@ fn choose_sdk(args: &NewHandlerArgs) -> Result<Option<RustSdkDependency>, Action
         _ if args.member => Err(ActionError::usage(
             "--member: only a handler in Rust (--lang rust) can join a workspace",
         )),
+        _ if args.postgres => Err(ActionError::usage(
+            "--postgres: only a handler in Rust (--lang rust) can use a driver",
+        )),
         (_, Some(_)) => Err(ActionError::usage(
             "--sdk: only a handler in Rust (--lang rust) uses the SDK",
         )),
@@ -137,6 +154,9 @@ fn files_to_write(
         project_files(args.lang, &values)
     };
 
+    if args.postgres {
+        use_sqlx(&mut files, &values);
+    }
     if args.no_cases {
         files.retain(|(path, _)| !path.starts_with("fixtures/"));
         files.push(("fixtures/.gitkeep".to_owned(), String::new()));
@@ -182,6 +202,7 @@ fn print_enclosing_project_hint(project: &Path) {
 
 fn print_next_steps(args: &NewHandlerArgs, dir: &Path) {
     let setup_command = match args.lang {
+        HandlerLanguage::Rust if args.postgres => "rustup target add wasm32-wasip2   # once",
         HandlerLanguage::Rust | HandlerLanguage::Plain => {
             "rustup target add wasm32-wasip1   # once"
         }
@@ -205,7 +226,11 @@ fn print_next_steps(args: &NewHandlerArgs, dir: &Path) {
     if !setup_command.is_empty() {
         print_note(&format!("  {setup_command}"));
     }
-    if !args.no_cases {
+    if args.postgres && !args.no_cases {
+        print_note(
+            "  hourhand handler test --database app=URL   # builds it, runs the cases in fixtures/, and rolls back",
+        );
+    } else if !args.no_cases {
         print_note(
             "  hourhand handler test             # builds it, and runs the cases in fixtures/",
         );

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use hourhand_admin::operate::exit::ActionError;
+use hourhand_commands::local::cargo::WasmTarget;
 use hourhand_core::names::Name;
 
 use crate::handler::new::member::{SDK_DEPENDENCY, WorkspaceChanges};
@@ -52,7 +53,8 @@ impl SandboxCrates {
     }
 
     pub(super) fn workspace_changes(&self) -> Result<WorkspaceChanges, ActionError> {
-        let changes = WorkspaceChanges::plan(&self.name, Path::new(&self.name))?;
+        let changes =
+            WorkspaceChanges::plan(&self.name, Path::new(&self.name), WasmTarget::Preview1)?;
         changes.with_types_crate(&format!("{}_types", self.name))
     }
 

@@ -469,7 +469,7 @@ impl<'a> From<&'a RecordedOutputs> for ReplayAttemptSummaryOut<'a> {
             reason: outputs.reason.as_deref(),
             message: outputs.message.as_deref(),
             requests: outputs.requests.len(),
-            statements: outputs.statements.len(),
+            statements: outputs.executed_statements().len(),
             jobs: outputs.jobs.len(),
         }
     }

@@ -5,7 +5,6 @@ use std::process::Command;
 
 use super::{CargoWorkspace, HANDLER_PROFILE, cargo};
 
-pub(super) const TARGET: &str = "wasm32-wasip1";
 const DEVELOPMENT_PROFILE: &str = "hourhand-dev";
 
 /// The profile of handlers in an application's workspace that defines none. It matches the template of `handler new --member`.
@@ -35,6 +34,27 @@ const DEVELOPMENT_SETTINGS: [&str; 8] = [
 const DEVELOPMENT_STACK_BYTES_MIN: u64 = 8 << 20;
 const DEVELOPMENT_STACK_FACTOR: u64 = 4;
 
+/// The target that a crate of handlers is built for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WasmTarget {
+    /// The default.
+    Preview1,
+    /// For a crate with the SDK's feature `postgres`, whose driver needs sockets.
+    Preview2,
+}
+
+impl WasmTarget {
+    pub(super) const ALL: [Self; 2] = [Self::Preview1, Self::Preview2];
+
+    /// Its name for cargo and rustup.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Preview1 => "wasm32-wasip1",
+            Self::Preview2 => "wasm32-wasip2",
+        }
+    }
+}
+
 /// What a build of Rust handlers is for. Other languages have only one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BuildPurpose {
@@ -57,9 +77,13 @@ impl BuildPurpose {
 
 impl CargoWorkspace {
     /// The command that builds for WebAssembly. Without further flags, it builds the default members.
-    pub(in crate::local) fn build_command(&self, purpose: BuildPurpose) -> Command {
+    pub(in crate::local) fn build_command(
+        &self,
+        purpose: BuildPurpose,
+        target: WasmTarget,
+    ) -> Command {
         let mut command = cargo();
-        command.args(["build", "--target", TARGET]);
+        command.args(["build", "--target", target.name()]);
 
         // These are meant for native code, and would replace the flags in .cargo/config.toml.
         for name in [
@@ -97,14 +121,18 @@ impl CargoWorkspace {
                 );
                 configure_profile(&mut command, DEVELOPMENT_PROFILE, &DEVELOPMENT_SETTINGS);
 
-                // Cargo appends these to the flags for the target, and the linker takes the last size.
-                // `all` keeps the key apart from the user's own. A JSON list of strings is TOML too.
-                let flags = serde_json::Value::from(development_flags(&self.dir));
-                command.arg(format!(
-                    "--config=target.'cfg(all(target_family = \"wasm\"))'.rustflags={flags}"
-                ));
                 command.args(["--profile", DEVELOPMENT_PROFILE]);
             }
+        }
+
+        let flags = added_flags(&self.dir, purpose, target);
+        if !flags.is_empty() {
+            // Cargo appends these to the flags for the target, and the linker takes the last size.
+            // `all` keeps the key apart from the user's own. A JSON list of strings is TOML too.
+            let flags = serde_json::Value::from(flags);
+            command.arg(format!(
+                "--config=target.'cfg(all(target_family = \"wasm\"))'.rustflags={flags}"
+            ));
         }
         command
     }
@@ -116,15 +144,20 @@ fn configure_profile(command: &mut Command, profile: &str, settings: &[&str]) {
     }
 }
 
-/// The flags that a development build adds to those for the target.
-fn development_flags(dir: &Path) -> Vec<String> {
+/// The flags that a build adds to those for the target.
+fn added_flags(dir: &Path, purpose: BuildPurpose, target: WasmTarget) -> Vec<String> {
+    if purpose == BuildPurpose::Release && target == WasmTarget::Preview1 {
+        return Vec::new();
+    }
+
     let configs = cargo_configs(dir);
     let target_tables = configs
         .iter()
         .filter_map(|config| config.get("target")?.as_table());
     // The target's name, or a condition such as `cfg(target_arch = "wasm32")`.
     let is_for_wasm = |key: &str| {
-        key == TARGET || key.starts_with("cfg(") && key.contains("\"was") && !key.contains("not(")
+        key == target.name()
+            || key.starts_with("cfg(") && key.contains("\"was") && !key.contains("not(")
     };
     let target_flags: Vec<String> = target_tables
         .flatten()
@@ -141,6 +174,14 @@ fn development_flags(dir: &Path) -> Vec<String> {
             .collect(),
         _ => Vec::new(),
     };
+
+    if target == WasmTarget::Preview2 {
+        // Without it, tokio has no sockets in WebAssembly.
+        added.push("--cfg=tokio_unstable".to_owned());
+    }
+    if purpose == BuildPurpose::Release {
+        return added;
+    }
 
     let sizes = target_flags
         .iter()
@@ -199,7 +240,17 @@ mod tests {
             ),
         ] {
             std::fs::write(dir.path().join(".cargo/config.toml"), config).expect("a file");
-            assert_eq!(development_flags(dir.path()).join(" "), expected);
+            let flags = added_flags(dir.path(), BuildPurpose::Development, WasmTarget::Preview1);
+            assert_eq!(flags.join(" "), expected);
         }
+    }
+
+    #[test]
+    fn only_a_crate_with_a_driver_gets_the_flag_of_tokio() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let flags = WasmTarget::ALL
+            .map(|target| added_flags(dir.path(), BuildPurpose::Release, target).join(" "));
+
+        assert_eq!(flags, ["", "--cfg=tokio_unstable"]);
     }
 }

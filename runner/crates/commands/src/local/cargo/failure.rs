@@ -2,8 +2,7 @@
 
 use std::process::Stdio;
 
-use super::build::TARGET;
-use super::{CargoWorkspace, cargo};
+use super::{CargoWorkspace, WasmTarget, cargo};
 
 /// How cargo begins the line that names a crate which has failed.
 const FAILURE_PREFIXES: [&str; 2] = [
@@ -14,14 +13,20 @@ const MISSING_TARGET: &str = "target may not be installed";
 
 const SANDBOX_LIMITS_ADVICE: &str = "The sandbox has no sockets and no threads, and a crate with C code needs a C compiler for WebAssembly. \
     Turn off the features that need those, or use ctx.http() and ctx.sql() in place of the crate. \
+    A driver of PostgreSQL needs the SDK's feature \"postgres\", and no TLS. \
     If the job needs it, run the job in your application, through a receiver";
 
 impl CargoWorkspace {
     /// The cause and the way out, from what cargo has printed. `None` if the compiler's own message is enough.
-    pub(in crate::local) fn explain_failure(&self, build_output: &str) -> Option<String> {
+    pub(in crate::local) fn explain_failure(
+        &self,
+        build_output: &str,
+        target: WasmTarget,
+    ) -> Option<String> {
+        let target = target.name();
         if build_output.contains(MISSING_TARGET) {
             return Some(format!(
-                "the Rust target is missing: run `rustup target add {TARGET}`"
+                "the Rust target is missing: run `rustup target add {target}`"
             ));
         }
 
@@ -33,12 +38,12 @@ impl CargoWorkspace {
             return None;
         }
 
-        let through = match self.direct_dependencies_with(name) {
+        let through = match self.direct_dependencies_with(name, target) {
             names if names.is_empty() || names == [name] => String::new(),
             names => format!(", which comes with {},", names.join(" and ")),
         };
         Some(format!(
-            "the crate {name}{through} doesn't build for {TARGET}. {SANDBOX_LIMITS_ADVICE}"
+            "the crate {name}{through} doesn't build for {target}. {SANDBOX_LIMITS_ADVICE}"
         ))
     }
 
@@ -53,13 +58,13 @@ impl CargoWorkspace {
     }
 
     /// The direct dependencies of the handlers that are this crate, or need it.
-    fn direct_dependencies_with(&self, name: &str) -> Vec<&str> {
+    fn direct_dependencies_with(&self, name: &str, target: &str) -> Vec<&str> {
         let handlers = self.built_crates();
         let tree = cargo()
             .args([
                 "tree",
                 "--target",
-                TARGET,
+                target,
                 "--edges=normal,build",
                 "--prefix=none",
                 "--invert",

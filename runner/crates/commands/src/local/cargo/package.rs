@@ -7,7 +7,7 @@ use hourhand_util::text::decode_text;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::manifests;
+use super::{WasmTarget, manifests};
 use crate::local::load::ModuleAndManifestPaths;
 
 /// A member of a workspace.
@@ -113,6 +113,23 @@ impl CargoPackage {
         Ok(())
     }
 
+    pub(in crate::local) fn wasm_target(&self) -> WasmTarget {
+        let has_driver = self.dependencies.iter().any(|dependency| {
+            dependency.name == "hourhand-sdk"
+                && dependency.kind.is_none()
+                && dependency
+                    .features
+                    .iter()
+                    .any(|feature| feature == "postgres")
+        });
+
+        if has_driver {
+            WasmTarget::Preview2
+        } else {
+            WasmTarget::Preview1
+        }
+    }
+
     pub(super) fn is_marked(&self) -> bool {
         !self.metadata["hourhand"].is_null()
     }
@@ -134,7 +151,7 @@ impl CargoPackage {
                 .any(CargoDependency::is_only_for_applications)
     }
 
-    pub(super) fn makes_module(&self) -> bool {
+    pub(in crate::local) fn makes_module(&self) -> bool {
         self.has_target("cdylib") || self.has_target("bin")
     }
 

@@ -3,13 +3,13 @@
 use std::fs;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use hourhand_sandbox::mark_development_build;
 use serde::Deserialize;
 
 use super::{BuildCanceller, BuildError, HandlerProject, ModuleAndManifestPaths};
-use crate::local::cargo::{BuildPurpose, CargoPackage, CargoWorkspace};
+use crate::local::cargo::{BuildPurpose, CargoPackage, CargoWorkspace, WasmTarget};
 
 /// A line of cargo's JSON about a crate that it has built.
 #[derive(Deserialize)]
@@ -29,30 +29,42 @@ impl HandlerProject {
             package.check_manifests().map_err(BuildError::Manifests)?;
         }
 
-        let mut handlers = Vec::new();
-        if let Some(crates) = workspace.handler_crates() {
-            // Each crate by itself. Otherwise cargo unifies their features, and a module depends on what is built with it.
-            for package in crates {
-                let mut command = workspace.build_command(purpose);
-                command.args(package.build_flags());
+        let crates = workspace.built_crates();
+        let is_application = workspace.handler_crates().is_some();
+        let has_driver = crates
+            .iter()
+            .any(|package| package.wasm_target() == WasmTarget::Preview2);
 
-                let artifacts = self.run_cargo(&workspace, command, canceller)?;
-                for module in modules_of(package, &artifacts) {
+        let mut artifacts = Vec::new();
+        if is_application || has_driver {
+            // Each crate by itself. Otherwise cargo unifies their features, and a module depends on what is built with it.
+            for package in crates
+                .iter()
+                .filter(|package| is_application || package.makes_module())
+            {
+                let mut built = self.run_cargo(&workspace, Some(package), purpose, canceller)?;
+                built.retain(|artifact| artifact.package_id == package.id);
+                artifacts.extend(built);
+            }
+        } else {
+            artifacts = self.run_cargo(&workspace, None, purpose, canceller)?;
+        }
+
+        let mut handlers = Vec::new();
+        for package in crates {
+            for module in modules_of(package, &artifacts) {
+                if is_application {
                     handlers.extend(
                         package
                             .with_manifests(module)
                             .map_err(BuildError::Manifests)?,
                     );
+                } else {
+                    handlers.push(ModuleAndManifestPaths::with_manifest_in(
+                        module.clone(),
+                        package.dir(),
+                    ));
                 }
-            }
-        } else {
-            let artifacts =
-                self.run_cargo(&workspace, workspace.build_command(purpose), canceller)?;
-            for package in workspace.built_crates() {
-                let modules = modules_of(package, &artifacts);
-                handlers.extend(modules.map(|module| {
-                    ModuleAndManifestPaths::with_manifest_in(module.clone(), package.dir())
-                }));
             }
         }
 
@@ -67,13 +79,18 @@ impl HandlerProject {
         Ok(handlers)
     }
 
+    /// Builds one crate, or else the default members.
     fn run_cargo(
         &self,
         workspace: &CargoWorkspace,
-        mut command: Command,
+        package: Option<&CargoPackage>,
+        purpose: BuildPurpose,
         canceller: &BuildCanceller,
     ) -> Result<Vec<CargoArtifact>, BuildError> {
+        let target = package.map_or(WasmTarget::Preview1, CargoPackage::wasm_target);
+        let mut command = workspace.build_command(purpose, target);
         command
+            .args(package.map(CargoPackage::build_flags).unwrap_or_default())
             .arg("--message-format=json-render-diagnostics")
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
@@ -99,7 +116,7 @@ impl HandlerProject {
         });
 
         if let Err(BuildError::Failed { .. }) = result
-            && let Some(explanation) = workspace.explain_failure(&output)
+            && let Some(explanation) = workspace.explain_failure(&output, target)
         {
             return Err(BuildError::Cargo(explanation));
         }

@@ -203,7 +203,7 @@ async fn send_statement(
     Ok(rows)
 }
 
-fn denial_message(database: &str, manifest: &str) -> String {
+pub(super) fn denial_message(database: &str, manifest: &str) -> String {
     let name = capped(database.to_owned(), NAME_SHOWN_BYTES);
     let is_bare_key = name
         .bytes()

@@ -1,5 +1,6 @@
 //! The statements and answers in a journal: records them, and finds the answer for a replayed statement.
 
+use hourhand_sql::relay::{RelayedAction, RelayedAnswer, RelayedAnswerHead};
 use hourhand_sql::{DbError, ResultSet, SqlCallError, SqlValue, Statement};
 use serde::{Deserialize, Serialize};
 
@@ -20,9 +21,40 @@ pub struct RecordedStatement {
     /// Its text.
     pub text: String,
     pub(crate) parameters: Vec<RecordedSqlValue>,
+    /// For a statement of the handler's own driver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) relayed: Option<RecordedRelayKind>,
+}
+
+/// What a handler's own driver has asked for. Each kind has an answer of another form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum RecordedRelayKind {
+    Description,
+    Text,
+    Binary,
+}
+
+impl From<RelayedAction<'_>> for RecordedRelayKind {
+    fn from(action: RelayedAction<'_>) -> Self {
+        match action {
+            RelayedAction::Describe(_) => Self::Description,
+            RelayedAction::Execute(binding) if binding.binary_columns.contains(&true) => {
+                Self::Binary
+            }
+            RelayedAction::Execute(_) | RelayedAction::Commit | RelayedAction::Rollback => {
+                Self::Text
+            }
+        }
+    }
 }
 
 impl RecordedStatement {
+    /// Whether it was only described. How often a driver asks for that depends on its pool.
+    pub(crate) fn is_description(&self) -> bool {
+        self.relayed == Some(RecordedRelayKind::Description)
+    }
+
     /// Its database and the beginning of its text, in one line.
     pub fn summary(&self) -> String {
         let words: Vec<&str> = self.text.split_whitespace().collect();
@@ -94,6 +126,10 @@ impl RecordedSqlValue {
             ),
         };
         Self(ty, RecordedBytes::Text(text))
+    }
+
+    pub(crate) fn is_bytes(&self) -> bool {
+        self.0 == SqlValueType::Bytes
     }
 
     pub(crate) fn blob(&self) -> &RecordedBytes {
@@ -170,6 +206,8 @@ pub(crate) enum RecordedSqlResult {
         last_id: Option<u64>,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_dropped: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        relayed: Option<RelayedAnswerHead>,
     },
     Failed {
         sqlstate: String,
@@ -188,19 +226,19 @@ pub(crate) enum RecordedSqlResult {
 impl RecordedSqlResult {
     fn from_result(answer: &StatementResult) -> Self {
         match answer.as_ref().map_err(SqlCallError::clone) {
-            Ok(ResultSet {
-                columns,
-                values,
-                changed,
-                last_id,
-                is_dropped,
-            }) => Self::Rows {
-                columns: columns.clone(),
-                values: values.iter().map(RecordedSqlValue::from_value).collect(),
-                changed: *changed,
-                last_id: *last_id,
-                is_dropped: *is_dropped,
-            },
+            Ok(rows) => {
+                let relayed_values = rows.relayed.as_ref().map(|answer| answer.values());
+                let values = relayed_values.as_ref().unwrap_or(&rows.values);
+
+                Self::Rows {
+                    columns: rows.columns.clone(),
+                    values: values.iter().map(RecordedSqlValue::from_value).collect(),
+                    changed: rows.changed,
+                    last_id: rows.last_id,
+                    is_dropped: rows.is_dropped,
+                    relayed: rows.relayed.as_ref().map(|answer| answer.head.clone()),
+                }
+            }
             Err(SqlCallError::Failed(DbError {
                 sqlstate,
                 code,
@@ -228,13 +266,22 @@ impl RecordedSqlResult {
                 changed,
                 last_id,
                 is_dropped,
-            } => Ok(ResultSet {
-                columns,
-                values: values.iter().map(RecordedSqlValue::to_value).collect(),
-                changed,
-                last_id,
-                is_dropped,
-            }),
+                relayed,
+            } => {
+                let mut values: Vec<SqlValue> =
+                    values.iter().map(RecordedSqlValue::to_value).collect();
+                let relayed = relayed
+                    .map(|head| RelayedAnswer::from_values(head, &std::mem::take(&mut values)));
+
+                Ok(ResultSet {
+                    columns,
+                    values,
+                    changed,
+                    last_id,
+                    is_dropped,
+                    relayed: relayed.map(Box::new),
+                })
+            }
             Self::Failed {
                 sqlstate,
                 code,
@@ -259,7 +306,7 @@ impl RecordedSqlResult {
 pub(crate) struct SqlStatementJournal {
     pub(crate) statements: Vec<RecordedStatement>,
     pub(crate) answers: Vec<RecordedSqlResult>,
-    /// The journal's statements and answers. Each is taken out when it is replayed.
+    /// The journal's statements and answers. Each is taken out when it is replayed, except for descriptions.
     recorded: Vec<(RecordedStatement, RecordedSqlResult)>,
 }
 
@@ -292,8 +339,11 @@ pub(super) fn rows_bytes(rows: &ResultSet) -> usize {
         .columns
         .iter()
         .map(|column @ (name, ty)| size_of_val(column) + name.len() + ty.len());
+    let relayed_rows = rows.relayed.iter().flat_map(|answer| &answer.rows);
+
     columns
         .chain(rows.values.iter().map(SqlValue::memory_bytes))
+        .chain(relayed_rows.map(|row| size_of_val(row) + row.len()))
         .sum()
 }
 
@@ -316,6 +366,7 @@ pub(super) fn record_statement(
         database: database.to_owned(),
         text: statement.text.to_owned(),
         parameters,
+        relayed: statement.relayed.map(|call| call.action.into()),
     };
     recorder.scrubber().learn_parameters(&statement);
 
@@ -355,6 +406,7 @@ pub(super) fn replay(
     // The recorded text may lack marks, if the manifest hides more by now.
     let has_same_text = |(recorded, _): &(RecordedStatement, _)| {
         recorded.database == statement.database
+            && recorded.relayed == statement.relayed
             && scrubber.redacted(&recorded.text) == statement.text
     };
     let exact_match = log.recorded.iter().position(|entry @ (recorded, _)| {
@@ -369,7 +421,10 @@ pub(super) fn replay(
         return Err(reason);
     };
 
-    let (_, answer) = log.recorded.remove(found);
+    let (recorded, answer) = log.recorded.remove(found);
+    if recorded.is_description() {
+        log.recorded.push((recorded, answer.clone()));
+    }
     log.answers[index] = answer.clone();
     Ok(answer.into_result())
 }

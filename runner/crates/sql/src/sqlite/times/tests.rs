@@ -31,6 +31,7 @@ fn sent_text(
         parameters: std::slice::from_ref(value),
         checks: crate::driver::ValueChecks::default(),
         limits: internal_limits(),
+        relayed: None,
     };
     add_time_collations(connection, query).map(Cow::into_owned)
 }

@@ -3,10 +3,13 @@
 use std::path::{Component, Path, PathBuf};
 
 use hourhand_admin::operate::exit::ActionError;
-use hourhand_commands::local::cargo::{CargoDependency, CargoWorkspace, HANDLER_PROFILE};
+use hourhand_commands::local::cargo::{
+    CargoDependency, CargoWorkspace, HANDLER_PROFILE, WasmTarget,
+};
 use hourhand_commands::print::output::print_note;
 use toml_edit::InlineTable;
 
+use super::template::POSTGRES_FLAGS;
 use crate::cargo_files::CargoFile;
 use crate::new_files::CreatedFilesGuard;
 use crate::rust_sdk::{RUST_SDK_DIR, is_sdk_dir, rust_sdk_files};
@@ -27,7 +30,11 @@ pub(crate) struct WorkspaceChanges {
 
 impl WorkspaceChanges {
     /// The changes for a new crate of this name in `dir`. Nothing is written yet.
-    pub(crate) fn plan(crate_name: &str, dir: &Path) -> Result<Self, ActionError> {
+    pub(crate) fn plan(
+        crate_name: &str,
+        dir: &Path,
+        target: WasmTarget,
+    ) -> Result<Self, ActionError> {
         let (workspace, member_path) = locate_member(dir)?;
         check_is_free(&workspace, crate_name, &member_path)?;
 
@@ -65,7 +72,7 @@ impl WorkspaceChanges {
         }
 
         Ok(Self {
-            config: config_with_wasm_flags(&workspace.root)?,
+            config: config_with_wasm_flags(&workspace.root, target)?,
             root: workspace.root,
             manifest,
             needs_sdk_copy,
@@ -197,13 +204,19 @@ fn relative_path(from: &Path, to: &Path) -> Option<String> {
     Some("../".repeat(levels_up) + to.strip_prefix(shared).ok()?.to_str()?)
 }
 
-fn config_with_wasm_flags(root: &Path) -> Result<CargoFile, ActionError> {
+fn config_with_wasm_flags(root: &Path, target: WasmTarget) -> Result<CargoFile, ActionError> {
+    let flags = match target {
+        WasmTarget::Preview1 => WASM_FLAGS,
+        WasmTarget::Preview2 => POSTGRES_FLAGS,
+    };
+    let target = target.name();
+
     let mut config = CargoFile::config(root)?;
-    match config.get(&["target", "wasm32-wasip1"]) {
-        None => config.append(WASM_FLAGS),
+    match config.get(&["target", target]) {
+        None => config.append(flags),
         Some(own) if own.to_string().contains("stack-size") => {}
         Some(_) => print_note(&format!(
-            "{} has its own settings for wasm32-wasip1, which stay. Handlers run faster with these:\n{WASM_FLAGS}",
+            "{} has its own settings for {target}, which stay. Handlers run faster with these:\n{flags}",
             config.path.display()
         )),
     }

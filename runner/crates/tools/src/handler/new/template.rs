@@ -36,6 +36,8 @@ const CARGO_CONFIG: &str = concat!(
     template!("rust/alias.toml")
 );
 
+pub(super) const POSTGRES_FLAGS: &str = template!("postgres/flags.toml");
+
 const RUST: [EmbeddedTemplateFile; 7] = [
     ("Cargo.toml", template!("rust/Cargo.toml")),
     (".cargo/config.toml", CARGO_CONFIG),
@@ -161,6 +163,33 @@ pub(super) fn member_files(values: &TemplateVariables<'_>) -> Vec<(String, Strin
     MEMBER.map(|(path, text)| (fill(path), fill(text))).into()
 }
 
+/// Turns the files of a Rust project or a member into those of a handler with sqlx.
+pub(super) fn use_sqlx(files: &mut Vec<(String, String)>, values: &TemplateVariables<'_>) {
+    const SQLX: &str = r#"sqlx = { version = "0.9", default-features = false, features = ["postgres", "runtime-tokio"] }"#;
+    let manifest_name = format!("{}.toml", values.names.identifier);
+    files.retain(|(path, _)| path != "fixtures/no_name.toml");
+
+    for (path, text) in files {
+        let template = match path.as_str() {
+            "Cargo.toml" => {
+                let with_feature = text.replace(r#"["log"]"#, r#"["log", "postgres"]"#);
+                *text =
+                    with_feature.replace("[dependencies]\n", &format!("[dependencies]\n{SQLX}\n"));
+                continue;
+            }
+            ".cargo/config.toml" => POSTGRES_FLAGS,
+            "README.md" => template!("postgres/README.md"),
+            "src/lib.rs" => template!("postgres/lib.rs"),
+            "fixtures/hello.toml" => template!("postgres/hello.toml"),
+            path if path.trim_start_matches("manifests/") == manifest_name => {
+                template!("postgres/manifest.toml")
+            }
+            _ => continue,
+        };
+        *text = fill_template(template, HandlerLanguage::Rust, values);
+    }
+}
+
 /// Replaces the `{{placeholders}}` in a template's path or text.
 fn fill_template(text: &str, lang: HandlerLanguage, values: &TemplateVariables<'_>) -> String {
     let names = values.names;
@@ -230,6 +259,41 @@ mod tests {
             );
             let (_, text) = files.iter().find(|(path, _)| path == file).expect(file);
             assert!(text.contains(command), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_crate_with_sqlx_has_the_feature_and_the_grant() {
+        let names =
+            NewHandlerNames::for_kind(&Name::new("order.close").expect("a name")).expect("names");
+        let values = TemplateVariables {
+            names: &names,
+            sdk: Some(super::super::member::SDK_DEPENDENCY),
+        };
+
+        for mut files in [
+            project_files(HandlerLanguage::Rust, &values),
+            member_files(&values),
+        ] {
+            use_sqlx(&mut files, &values);
+            let parse = |name: &str| -> toml::Table {
+                let (_, text) = files
+                    .iter()
+                    .find(|(path, _)| path.ends_with(name))
+                    .expect(name);
+                toml::from_str(text).expect(name)
+            };
+
+            let dependencies = &parse("Cargo.toml")["dependencies"];
+            assert_eq!(
+                dependencies["hourhand-sdk"]["features"][1].as_str(),
+                Some("postgres")
+            );
+            assert!(dependencies.get("sqlx").is_some());
+            assert_eq!(
+                parse("order_close.toml")["allow"]["sql"]["app"].as_str(),
+                Some("write")
+            );
         }
     }
 

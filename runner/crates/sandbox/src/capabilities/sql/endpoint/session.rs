@@ -1,0 +1,339 @@
+//! The transaction and the settings of one connection, and the calls that its statements become.
+
+use bytes::Bytes;
+use hourhand_sql::relay::{
+    Oid, RelayedAction, RelayedCall, RelayedPosition, RelayedSettings, TransactionModes,
+    WireBinding, WireColumn,
+};
+use hourhand_sql::{DbError, ResultSet, SqlDialect, Statement};
+
+use super::control::{Control, ModeChanges, is_session_setting};
+use super::replies::TransactionStatus;
+use super::{FEATURE_NOT_SUPPORTED, PROGRAM_LIMIT_EXCEEDED};
+
+const READ_ONLY_TRANSACTION: &str = "25006";
+const IN_FAILED_TRANSACTION: &str = "25P02";
+const NO_TRANSACTION: &str = "25P01";
+
+/// The most `SET` statements that a connection keeps. They are sent again with each of its transactions.
+const SETTINGS_MAX: usize = 100;
+/// The startup parameters that change no result, as all values are binary or in the runner's own formats.
+const IGNORED_PARAMETERS: [&str; 5] = [
+    "user",
+    "application_name",
+    "client_encoding",
+    "DateStyle",
+    "extra_float_digits",
+];
+
+/// The way to the databases. The protocol has no other.
+pub(super) trait Backend {
+    fn check_grant(&mut self, database: &str) -> Result<(), EndpointError>;
+
+    async fn run(
+        &mut self,
+        database: &str,
+        text: &str,
+        call: &RelayedCall<'_>,
+    ) -> Result<ResultSet, EndpointError>;
+}
+
+#[derive(Debug)]
+pub(super) enum EndpointError {
+    /// The driver gets it as an error of the server.
+    ForDriver(DbError),
+    /// It ends the guest.
+    Trap(wasmtime::Error),
+}
+
+impl EndpointError {
+    pub(super) fn new(sqlstate: &str, message: impl Into<String>) -> Self {
+        Self::ForDriver(DbError {
+            sqlstate: sqlstate.to_owned(),
+            code: 0,
+            message: message.into(),
+            constraint: None,
+        })
+    }
+}
+
+/// The description or the result of a statement.
+#[derive(Default)]
+pub(super) struct Answer {
+    pub(super) parameter_types: Vec<Oid>,
+    pub(super) columns: Vec<(String, WireColumn)>,
+    pub(super) rows: Vec<Bytes>,
+    pub(super) command: String,
+}
+
+impl From<ResultSet> for Answer {
+    fn from(result: ResultSet) -> Self {
+        let answer = result.relayed.unwrap_or_default();
+        let names = result.columns.into_iter().map(|(name, _)| name);
+
+        Self {
+            parameter_types: answer.head.parameter_types,
+            columns: names.zip(answer.head.columns).collect(),
+            rows: answer.rows,
+            command: answer.head.command,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Session {
+    pub(super) database: String,
+    settings: RelayedSettings,
+    transaction: Option<Transaction>,
+    /// Whether another connection to the database has a transaction. It is set before each message.
+    pub(super) is_beside_transaction: bool,
+}
+
+struct Transaction {
+    modes: TransactionModes,
+    /// The server begins it with its first statement, so that `SET TRANSACTION` can still choose its modes.
+    has_statements: bool,
+    has_failed: bool,
+    /// A rollback returns to these.
+    settings_before: RelayedSettings,
+}
+
+impl Session {
+    pub(super) fn start(
+        &mut self,
+        parameters: Vec<(String, String)>,
+        backend: &mut impl Backend,
+    ) -> Result<(), EndpointError> {
+        for (name, value) in parameters {
+            match name.as_str() {
+                "database" => self.database = value,
+                "TimeZone" if value == "UTC" => self.settings.is_utc = true,
+                name if IGNORED_PARAMETERS.contains(&name) => {}
+                name => {
+                    return Err(EndpointError::new(
+                        FEATURE_NOT_SUPPORTED,
+                        format!(
+                            "the connection parameter {name:?} is not supported: run SET after connecting, or add it to the \
+                             database's URL in the runner's settings"
+                        ),
+                    ));
+                }
+            }
+        }
+        backend.check_grant(&self.database)
+    }
+
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    pub(super) fn status(&self) -> TransactionStatus {
+        match &self.transaction {
+            None => TransactionStatus::Idle,
+            Some(transaction) if transaction.has_failed => TransactionStatus::Failed,
+            Some(_) => TransactionStatus::Open,
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        // A transaction has a copy of the settings.
+        2 * self
+            .settings
+            .statements
+            .iter()
+            .map(String::len)
+            .sum::<usize>()
+    }
+
+    /// After any error, a transaction can only be rolled back.
+    pub(super) fn record_error(&mut self) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.has_failed = true;
+        }
+    }
+
+    pub(super) async fn describe(
+        &mut self,
+        text: &str,
+        types: &[Oid],
+        backend: &mut impl Backend,
+    ) -> Result<Answer, EndpointError> {
+        if Control::parse(text).is_some() {
+            return Ok(Answer::default());
+        }
+        self.relay(text, RelayedAction::Describe(types), backend)
+            .await
+    }
+
+    pub(super) async fn execute(
+        &mut self,
+        text: &str,
+        binding: &WireBinding,
+        backend: &mut impl Backend,
+    ) -> Result<Answer, EndpointError> {
+        let is_unused = self
+            .transaction
+            .as_ref()
+            .is_none_or(|it| !it.has_statements && !it.has_failed);
+
+        let command = match Control::parse(text) {
+            Some(Control::Empty) => "",
+            Some(Control::Begin(changes)) => self.begin(changes).map(|()| "BEGIN")?,
+            Some(Control::Commit) => self.commit(backend).await?,
+            Some(Control::Rollback) => self.roll_back(backend).await?,
+            Some(Control::SetTransaction(changes)) if is_unused => {
+                if let Some(transaction) = &mut self.transaction {
+                    transaction.modes = changes.apply_to(transaction.modes);
+                }
+                "SET"
+            }
+            Some(Control::UseUtc) if is_unused && self.settings.statements.is_empty() => {
+                self.settings.is_utc = true;
+                "SET"
+            }
+            Some(Control::UseUtf8) if is_unused => "SET",
+            _ => return self.execute_on_server(text, binding, backend).await,
+        };
+
+        Ok(Answer {
+            command: command.to_owned(),
+            ..Answer::default()
+        })
+    }
+
+    async fn execute_on_server(
+        &mut self,
+        text: &str,
+        binding: &WireBinding,
+        backend: &mut impl Backend,
+    ) -> Result<Answer, EndpointError> {
+        let is_setting = is_session_setting(text);
+        if is_setting && self.settings.statements.len() >= SETTINGS_MAX {
+            return Err(EndpointError::new(
+                PROGRAM_LIMIT_EXCEEDED,
+                format!(
+                    "a connection may have at most {SETTINGS_MAX} different SET statements: use SET LOCAL in a transaction"
+                ),
+            ));
+        }
+
+        let answer = self
+            .relay(text, RelayedAction::Execute(binding), backend)
+            .await?;
+        if let Some(transaction) = &mut self.transaction {
+            // Only a rollback to a savepoint succeeds in a failed transaction.
+            transaction.has_failed = false;
+        }
+        if is_setting {
+            self.settings.statements.retain(|earlier| earlier != text);
+            self.settings.statements.push(text.to_owned());
+        }
+        Ok(answer)
+    }
+
+    /// Does nothing in an open transaction, as on the server.
+    pub(super) fn begin(&mut self, changes: ModeChanges) -> Result<(), EndpointError> {
+        if self.status() == TransactionStatus::Failed {
+            return Err(failed_transaction_error());
+        }
+        if self.is_beside_transaction {
+            return Err(EndpointError::new(
+                FEATURE_NOT_SUPPORTED,
+                "another connection of this job has an open transaction, and a job has only one connection to the \
+                 database: use that transaction, or end it first",
+            ));
+        }
+
+        self.transaction.get_or_insert_with(|| Transaction {
+            modes: changes.apply_to(TransactionModes::default()),
+            has_statements: false,
+            has_failed: false,
+            settings_before: self.settings.clone(),
+        });
+        Ok(())
+    }
+
+    /// Returns the command tag. A failed transaction is rolled back.
+    pub(super) async fn commit(
+        &mut self,
+        backend: &mut impl Backend,
+    ) -> Result<&'static str, EndpointError> {
+        if self.status() == TransactionStatus::Failed {
+            return self.roll_back(backend).await;
+        }
+
+        if self.transaction.take().is_some_and(|it| it.has_statements) {
+            self.relay("COMMIT", RelayedAction::Commit, backend).await?;
+        }
+        Ok("COMMIT")
+    }
+
+    pub(super) async fn roll_back(
+        &mut self,
+        backend: &mut impl Backend,
+    ) -> Result<&'static str, EndpointError> {
+        if let Some(transaction) = self.transaction.take() {
+            self.settings = transaction.settings_before;
+            if transaction.has_statements {
+                self.relay("ROLLBACK", RelayedAction::Rollback, backend)
+                    .await?;
+            }
+        }
+        Ok("ROLLBACK")
+    }
+
+    async fn relay(
+        &mut self,
+        text: &str,
+        action: RelayedAction<'_>,
+        backend: &mut impl Backend,
+    ) -> Result<Answer, EndpointError> {
+        let starts_with = |words| Statement::new(text).starts_with(SqlDialect::Postgres, words);
+
+        let position = match &mut self.transaction {
+            Some(transaction) if transaction.has_failed && !starts_with("rollback") => {
+                return Err(failed_transaction_error());
+            }
+            Some(transaction) => {
+                transaction.has_statements = true;
+                RelayedPosition::Inside(transaction.modes)
+            }
+            // The job's own transaction would accept these.
+            None if matches!(action, RelayedAction::Execute(_))
+                && starts_with("savepoint release rollback") =>
+            {
+                return Err(EndpointError::new(
+                    NO_TRANSACTION,
+                    "savepoints can only be used in transaction blocks",
+                ));
+            }
+            None if self.is_beside_transaction => RelayedPosition::Beside,
+            None => RelayedPosition::Alone,
+        };
+
+        let call = RelayedCall {
+            action,
+            position,
+            settings: &self.settings,
+        };
+        match backend.run(&self.database, text, &call).await {
+            Ok(result) => Ok(result.into()),
+            Err(EndpointError::ForDriver(mut error))
+                if position == RelayedPosition::Beside
+                    && error.sqlstate == READ_ONLY_TRANSACTION =>
+            {
+                error.message += ": while a job has an open transaction, its other connections can only read: write in that \
+                                  transaction, or after its end";
+                Err(EndpointError::ForDriver(error))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn failed_transaction_error() -> EndpointError {
+    EndpointError::new(
+        IN_FAILED_TRANSACTION,
+        "current transaction is aborted, commands ignored until end of transaction block",
+    )
+}
