@@ -86,7 +86,7 @@ impl SqlExecutor for Database {
             values,
             changed: 3,
             last_id: Some(u64::MAX),
-            is_dropped: false,
+            ..ResultSet::default()
         })
     }
 }

@@ -232,7 +232,7 @@ fn a_pool_works_beside_requests_and_its_replay_hides_what_the_manifest_names() {
 
     let visit = run(&site, "sqlx_visit", json!([1, server.url("")]));
     assert_eq!(result(&visit), "/first /second");
-    result(&run(&site, "sqlx_steps", json!(1)));
+    assert_eq!(run(&site, "sqlx_steps", json!(1))["state"], "completed");
     assert_eq!(site.db.number("select visits from orders"), 3);
 
     let values = run(&site, "sqlx_script", json!([VALUES]));
@@ -303,7 +303,7 @@ fn a_trial_needs_a_database_and_rolls_back() {
     fs::create_dir(&cases).unwrap();
     fs::write(
         cases.join("visit.toml"),
-        "kind = 'sqlx_visit'\npayload = [1, '']\nexpect.result = 'green tea'",
+        "kind = 'sqlx_visit'\npayload = [1, '']\nexpect = { outcome = 'completed', result = 'green tea' }",
     )
     .unwrap();
     let test = [

@@ -9,13 +9,24 @@ pub struct Order {
 }
 
 pub async fn create(db: impl PgExecutor<'_>, email: &str, cents: i64) -> Result<Order> {
-    query_as!(Order, "insert into orders (email, cents) values ($1, $2) returning id, email, cents", email, cents)
-        .fetch_one(db)
-        .await
+    query_as!(
+        Order,
+        "insert into orders (email, cents) values ($1, $2) returning id, email, cents",
+        email,
+        cents
+    )
+    .fetch_one(db)
+    .await
 }
 
 pub async fn find(db: impl PgExecutor<'_>, id: i64) -> Result<Order> {
-    query_as!(Order, "select id, email, cents from orders where id = $1", id).fetch_one(db).await
+    query_as!(
+        Order,
+        "select id, email, cents from orders where id = $1",
+        id
+    )
+    .fetch_one(db)
+    .await
 }
 
 /// `None` unless the order was unpaid.
