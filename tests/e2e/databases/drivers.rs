@@ -105,6 +105,7 @@ fn statements_mean_what_they_mean_at_home_or_fail_with_the_reason() {
             run_script(&site, REFUSED);
             let job = run_script(&site, AS_AT_HOME);
             assert_same_in_replay(&site.here, &job);
+            assert_same_in_replay(&site.here, &run(&site, "sqlx_script", json!([VALUES])));
             assert_eq!(site.db.rows(IDS), [["1 2 4 6"]], "{grant}");
             runner.stop();
         }
@@ -146,6 +147,18 @@ fn each_grant_holds() {
         ],
     );
 
+    run_script(
+        &site,
+        &[
+            ("ctx: set local a.b = 1", "changed 0"),
+            ("a: select 1", "0A000 ctx.sql() has changed a setting"),
+        ],
+    );
+    assert_error(
+        &run(&site, "sqlx_transaction_outside_step", json!(null)),
+        "outside",
+    );
+
     // Each of these would otherwise commit only a part of the job's writes.
     for (last_lines, expected) in [
         (
@@ -163,11 +176,11 @@ fn each_grant_holds() {
     for (url, expected) in [
         (
             site.db.url_at(site.db.port()),
-            "connect a driver of PostgreSQL to ctx.database_url()",
+            "connect a PostgreSQL driver to ctx.database_url()",
         ),
         (
             "postgres://a@localhost/shop".to_owned(),
-            "connect a driver of PostgreSQL to ctx.database_url()",
+            "connect a PostgreSQL driver to ctx.database_url()",
         ),
         (
             "postgres://a@192.0.2.1/other".to_owned(),
@@ -176,6 +189,7 @@ fn each_grant_holds() {
     ] {
         assert_error(&run(&site, "sqlx_connect", json!(url)), expected);
     }
+    assert_eq!(result(&run(&site, "blocking_socket", json!(null))), "N");
     writer.stop();
 
     let mut reader = runner(&site, "read", "");
@@ -206,7 +220,17 @@ fn each_grant_holds() {
     assert_eq!(site.db.rows(IDS), [["1"]]);
     reader.stop();
 
+    site.db
+        .admin("alter system set default_transaction_isolation = 'repeatable read'");
+    site.db.admin("select pg_reload_conf()");
     let _runner = runner(&site, "autocommit", "");
+    run_script(
+        &site,
+        &[(
+            "a: simple begin; show transaction_isolation",
+            "repeatable read",
+        )],
+    );
     assert_error(
         &run(&site, "sqlx_script", commits_and_fails),
         "failed on purpose",
@@ -235,24 +259,23 @@ fn a_pool_works_beside_requests_and_its_replay_hides_what_the_manifest_names() {
     assert_eq!(run(&site, "sqlx_steps", json!(1))["state"], "completed");
     assert_eq!(site.db.number("select visits from orders"), 3);
 
-    let values = run(&site, "sqlx_script", json!([VALUES]));
     result(&run(
         &site,
         "sqlx_script",
         json!([
-            "a: select day as born, day as copy, day + 1 as next from make_date(1991, 1, 2) day"
+            "a: select day as born, day as copy, daterange(day, null), day + 1 as next from make_date(1991, 1, 2) day"
         ]),
     ));
     runner.stop();
     site.db.stop();
     assert_same_in_replay(&site.here, &visit);
-    assert_same_in_replay(&site.here, &values);
 
     let path = site.here.store.replace("sqlite://", "");
     let files = ["", "-wal"].map(|end| fs::read(format!("{path}{end}")).unwrap_or_default());
     let stored = String::from_utf8_lossy(&files.concat()).into_owned();
     assert!(
         stored.contains("1991-01-03")
+            && stored.contains("a row's binary value")
             && !stored.contains("1991-01-02")
             && !stored.contains("green tea")
     );

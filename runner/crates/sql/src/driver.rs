@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::receipts::Receipt;
-use crate::relay::{RelayedCall, TransactionModes};
+use crate::relay::RelayedQuery;
 use crate::{
     DatabaseOutage, DatabaseSettings, DatabaseUrl, IsolationLevel, ResultSet, ServerNoticeLog,
     SqlDialect, SqlDriverError, SqlValue, StatementLimits, mysql, postgres, sqlite,
@@ -28,34 +28,6 @@ pub struct DriverQuery<'a> {
     pub limits: StatementLimits,
     /// For PostgreSQL: a statement of the handler's own driver, whose values are here instead of in `parameters`.
     pub relayed: Option<&'a RelayedQuery<'a>>,
-}
-
-/// A relayed statement, as the attempt has decided to run it.
-#[derive(Debug)]
-pub struct RelayedQuery<'a> {
-    pub(crate) call: &'a RelayedCall<'a>,
-    /// The parameters, to be masked in notices.
-    pub(crate) values: &'a [SqlValue],
-    pub(crate) frame: RelayFrame,
-}
-
-/// What is sent around a relayed statement.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RelayFrame {
-    /// It has a transaction of its own.
-    OwnTransaction,
-    /// It has a savepoint of its own, so that its failure spoils nothing.
-    OwnSavepoint,
-    /// It has a savepoint of its own, in which it can't write.
-    ReadOnlySavepoint,
-    /// It begins the transaction of the handler's driver, as one of the server.
-    BeginsTransaction(TransactionModes),
-    /// It begins that transaction as a savepoint in the attempt's.
-    BeginsSavepoint(TransactionModes),
-    /// It is a further statement of that transaction.
-    Continues,
-    /// It releases that savepoint.
-    EndsSavepoint,
 }
 
 /// The facts by which a driver refuses a wrong value. The runner's own statements have none.

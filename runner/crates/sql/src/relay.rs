@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::postgres::{PostgresMessageReader, binary};
 use crate::{IsolationLevel, SqlValue};
 
+/// Why a connection can't write while another has a transaction.
+pub const ONLY_READS_BESIDE_TRANSACTION: &str = "while a job has an open transaction, its other connections can only read: write in that transaction, or after its end";
+
 /// Further parameters of a statement stay bytes, because their texts can be far larger.
 const DECODED_BYTES_MAX: usize = 1 << 20;
 
@@ -61,6 +64,34 @@ pub struct RelayedSettings {
     pub is_utc: bool,
     /// Its `SET` and `RESET` statements, in order. The server has accepted each.
     pub statements: Vec<String>,
+}
+
+/// A relayed statement, as the attempt has decided to run it.
+#[derive(Debug)]
+pub struct RelayedQuery<'a> {
+    pub(crate) call: &'a RelayedCall<'a>,
+    /// The parameters, to be masked in notices.
+    pub(crate) values: &'a [SqlValue],
+    pub(crate) frame: RelayFrame,
+}
+
+/// What is sent around a relayed statement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RelayFrame {
+    /// It has a transaction of its own.
+    OwnTransaction,
+    /// It has a savepoint of its own, so that its failure spoils nothing.
+    OwnSavepoint,
+    /// It has a savepoint of its own, in which it can't write.
+    ReadOnlySavepoint,
+    /// It begins the transaction of the handler's driver, as one of the server.
+    BeginsTransaction(TransactionModes),
+    /// It begins that transaction as a savepoint in the attempt's.
+    BeginsSavepoint(TransactionModes),
+    /// It is a further statement of that transaction.
+    Continues,
+    /// It releases that savepoint.
+    EndsSavepoint,
 }
 
 /// The parameters of a statement, and the formats of its columns.
@@ -137,6 +168,15 @@ pub struct WireColumn {
     pub type_size: u16,
     pub type_modifier: u32,
     pub is_binary: bool,
+}
+
+impl WireColumn {
+    /// Whether a value that has no text here may be made of others, as a range or a composite is.
+    pub fn may_contain_other_values(&self) -> bool {
+        const BYTEA: Oid = 17;
+        const INTERVAL: Oid = 1186;
+        ![BYTEA, INTERVAL].contains(&self.type_oid)
+    }
 }
 
 impl RelayedAnswer {

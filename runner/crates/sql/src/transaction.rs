@@ -12,7 +12,7 @@ use crate::database::{
 };
 use crate::driver::{DriverQuery, ValueChecks};
 use crate::pool::ConnectionPoolSlot;
-use crate::postgres::TRANSACTION_SAVEPOINT;
+use crate::postgres::{Savepoint, TRANSACTION_SAVEPOINT};
 use crate::rules::{INCOMPLETE_ROLLBACK, commit_after_failure};
 use crate::verdict::StatementError;
 use crate::{
@@ -52,8 +52,8 @@ pub(crate) struct AttemptTransaction {
 pub(crate) enum RelayedTransaction {
     /// A savepoint in the attempt's transaction.
     Savepoint,
-    /// The whole transaction, which has no receipt.
-    Whole,
+    /// A transaction of its own, which has no receipt.
+    Real,
 }
 
 impl AttemptTransaction {
@@ -124,16 +124,15 @@ impl AttemptTransaction {
     /// Undoes what came after a savepoint, and releases it. If the server rejects that, the transaction can't commit.
     pub(crate) async fn undo_savepoint(
         &mut self,
-        name: &str,
+        savepoint: &Savepoint,
     ) -> Result<(), DatabaseAttemptVerdict> {
         let limits = StatementLimits {
             deadline: self.current_deadline(),
             ..internal_limits()
         };
 
-        for command in ["rollback to", "release"] {
-            self.run_ignoring_rejection(&format!("{command} {name}"), limits)
-                .await?;
+        for text in [savepoint.roll_back, savepoint.release] {
+            self.run_ignoring_rejection(text, limits).await?;
             if !self.is_open() {
                 let reason =
                     "the transaction has ended during a rollback to a savepoint".to_owned();
@@ -143,19 +142,20 @@ impl AttemptTransaction {
         Ok(())
     }
 
-    /// Rolls back the transaction of the handler's own driver, if one is open.
+    /// Rolls back the transaction of the handler's own driver, if one is open. The end of the job does that too.
     pub(crate) async fn roll_back_relayed(&mut self) -> Result<(), DatabaseAttemptVerdict> {
         match self.relayed.take() {
+            // Boxed, so that the future of a usual commit stays small.
             Some(RelayedTransaction::Savepoint) => {
-                self.undo_savepoint(TRANSACTION_SAVEPOINT).await?
+                Box::pin(self.undo_savepoint(&TRANSACTION_SAVEPOINT)).await?
             }
-            Some(RelayedTransaction::Whole) => self.roll_back().await,
+            Some(RelayedTransaction::Real) => self.roll_back().await,
             None => {}
         }
         Ok(())
     }
 
-    /// Commits a whole transaction of the handler's own driver, which gets the error of a deferred constraint.
+    /// Commits a real transaction of the handler's own driver, which gets the error of a deferred constraint.
     pub(crate) async fn commit_relayed(&mut self) -> Result<(), StatementError> {
         self.relayed = None;
         self.idle_since = None;
@@ -267,7 +267,8 @@ impl AttemptTransaction {
     /// Commits, with the outcome in the receipt. A job without statements also gets a receipt, for
     /// the keys of its follow-up jobs.
     pub(crate) async fn commit(&mut self, outcome: &[u8]) -> Result<(), DatabaseAttemptVerdict> {
-        self.prepare_commit().await?;
+        self.check_may_commit()?;
+        self.roll_back_relayed().await?;
         if !self.is_open() && self.job.is_some() {
             self.begin_with_receipt().await?;
         }
@@ -300,7 +301,8 @@ impl AttemptTransaction {
 
     /// For a rehearsal: fails as a commit would, and stays open.
     pub(crate) async fn check_commit(&mut self) -> Result<(), DatabaseAttemptVerdict> {
-        self.prepare_commit().await?;
+        self.check_may_commit()?;
+        self.roll_back_relayed().await?;
         if !self.is_open() {
             return Ok(());
         }
@@ -336,22 +338,15 @@ impl AttemptTransaction {
         self.is_open() && self.run(query).await.is_ok()
     }
 
-    /// Fails if the handler has ignored a failed statement, or was idle for too long. Rolls back a transaction that its
-    /// driver has left open, as the end of a connection would.
-    async fn prepare_commit(&mut self) -> Result<(), DatabaseAttemptVerdict> {
+    /// Fails if the handler has ignored a failed statement, or was idle for too long.
+    fn check_may_commit(&self) -> Result<(), DatabaseAttemptVerdict> {
         if let Some(error) = &self.statement_error {
             return Err(DatabaseAttemptVerdict::failed(
                 &self.database,
                 commit_after_failure(error),
             ));
         }
-        self.check_idle()?;
-
-        // Boxed, so that the future of a usual commit stays small.
-        if self.relayed.is_some() {
-            Box::pin(self.roll_back_relayed()).await?;
-        }
-        Ok(())
+        self.check_idle()
     }
 
     /// Since when the server has got nothing in the open transaction. `None` if none is open.

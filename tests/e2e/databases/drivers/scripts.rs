@@ -3,8 +3,9 @@
 pub(super) type Script = &'static [(&'static str, &'static str)];
 
 pub(super) const SCHEMA: &str =
-    "drop table if exists orders, other.orders; create schema if not exists other;
+    "drop table if exists items, orders, other.orders; create schema if not exists other;
     create table orders (id bigint primary key, note text, visits int not null default 0);
+    create table items (order_id bigint references orders deferrable initially deferred);
     create table other.orders as select 'elsewhere' as note;
     insert into orders values (1, 'green tea');";
 
@@ -25,6 +26,8 @@ pub(super) const AS_AT_HOME: Script = &[
     ("b: begin", ""),
     ("b: set local search_path = other", ""),
     ("b: select note from orders", "elsewhere"),
+    ("a: select note from orders where id = 1", "green tea"),
+    ("b: declare c cursor for select 1", ""),
     ("b: insert into public.orders values (4)", ""),
     ("b: savepoint s", ""),
     ("b: insert into public.orders values (5), (1)", "23505"),
@@ -32,6 +35,13 @@ pub(super) const AS_AT_HOME: Script = &[
     ("b: rollback to s", ""),
     ("b: commit", ""),
     ("b: select max(id) from orders", "4"),
+    // Cursors end with their transaction, and deferred constraints are checked then.
+    ("b: simple begin; declare c cursor for select 1; commit", ""),
+    ("a: insert into items values (9)", "23503"),
+    ("a: begin", ""),
+    ("a: insert into items values (9)", ""),
+    ("a: commit", "23503"),
+    ("a: select count(*) from items", "0"),
     // The commit of a failed transaction, and one that only reads.
     ("a: begin", ""),
     ("a: delete from orders", ""),
@@ -95,9 +105,18 @@ pub(super) const REFUSED: Script = &[
     ),
     (
         "b: delete from orders",
-        "25006 cannot execute DELETE in a read-only transaction: while a job has",
+        "0A000 while a job has an open transaction",
     ),
-    ("a: commit", ""),
+    (
+        "b: select id from orders for update",
+        "25006 cannot execute SELECT FOR UPDATE in a read-only transaction: while a job has",
+    ),
+    ("a: select 1 / 0", "22012"),
+    (
+        "b: select 1",
+        "25P02 the transaction of another connection has failed",
+    ),
+    ("a: rollback", ""),
     ("b: select count(*) from orders", "1"),
 ];
 

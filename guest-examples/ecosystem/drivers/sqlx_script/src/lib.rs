@@ -1,6 +1,8 @@
 //! Handlers that tests drive through sqlx.
 
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -149,4 +151,27 @@ pub fn sqlx_steps(ctx: &Context, id: i64) -> Result<(), Failure> {
         })?;
     }
     Ok(())
+}
+
+/// Each step would roll this transaction back.
+#[handler(steps = true)]
+pub fn sqlx_transaction_outside_step(ctx: &Context) -> Result<(), Failure> {
+    let pool = task::block_on(PgPool::connect(&ctx.database_url("shop")))?;
+    let transaction = task::block_on(pool.begin())?;
+    Ok(task::block_on(transaction.commit())?)
+}
+
+/// Uses the calls that other drivers make on a socket. Returns the answer to a request for TLS.
+#[handler]
+pub fn blocking_socket() -> anyhow::Result<char> {
+    ensure!(TcpListener::bind("127.0.0.1:0").is_err());
+
+    let mut socket = TcpStream::connect("192.0.2.1:5432")?;
+    socket.set_ttl(9)?;
+    ensure!(socket.ttl().is_err());
+
+    let mut answer = [0];
+    socket.write_all(&[0, 0, 0, 8, 4, 210, 22, 47])?;
+    socket.read_exact(&mut answer)?;
+    Ok(answer[0].into())
 }

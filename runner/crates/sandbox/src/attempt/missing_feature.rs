@@ -6,8 +6,8 @@ const THREADS: &str =
     "the sandbox has no threads: call the code directly, or enqueue a job for each part";
 const SOCKETS: &str = "the sandbox has no sockets, threads or subprocesses: use ctx.http() for requests and ctx.sql() for \
     databases, or run this job in your application, behind a webhook";
-pub(crate) const OTHER_ADDRESS: &str = "the sandbox has no sockets: use ctx.http() for requests, and connect a driver of \
-    PostgreSQL to ctx.database_url()";
+pub(crate) const OTHER_ADDRESS: &str = "the sandbox has no sockets: use ctx.http() for requests, and connect a \
+    PostgreSQL driver to ctx.database_url()";
 const JAVASCRIPT: &str = "a crate has called JavaScript through wasm-bindgen, as reqwest does, and the sandbox has none: \
     use ctx.http() for requests";
 

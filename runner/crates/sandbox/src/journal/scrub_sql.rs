@@ -90,11 +90,22 @@ impl SecretScrubber {
             columns,
             values,
             last_id,
+            relayed,
             ..
         } = answer
         else {
             return;
         };
+
+        if let Some(head) = relayed.as_ref().filter(|_| !self.pointers().is_empty()) {
+            for (value, column) in values.iter_mut().zip(head.columns.iter().cycle()) {
+                if value.is_bytes() && column.may_contain_other_values() {
+                    *value = RecordedSqlValue::default();
+                    left_out
+                        .insert("a row's binary value, which may contain a hidden one".to_owned());
+                }
+            }
+        }
 
         let is_hidden = |id: u64| !self.marks_for(id.to_string().as_bytes()).is_empty();
         if last_id.is_some_and(is_hidden) {

@@ -3,25 +3,25 @@
 //! With the grant `write`, and in a trial of `autocommit`, they are savepoints in the attempt's transaction. Otherwise they
 //! are real, and only a transaction holds a connection of the pool.
 
+mod refusals;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use self::refusals::refusal;
 use super::statements::{OutgoingStatement, check_fit_for_trial};
 use super::{DatabaseAttempt, DatabaseAttemptState};
 use crate::database::Database;
-use crate::driver::{DriverQuery, RelayFrame, RelayedQuery, ValueChecks};
+use crate::driver::{DriverQuery, ValueChecks};
 use crate::mask::mask_parameters;
 use crate::postgres::STATEMENT_SAVEPOINT;
-use crate::relay::{RelayedAction, RelayedCall, RelayedPosition};
+use crate::relay::{RelayFrame, RelayedAction, RelayedCall, RelayedPosition, RelayedQuery};
 use crate::rules::statement_after_failure;
 use crate::transaction::RelayedTransaction;
 use crate::verdict::StatementError;
 use crate::{DatabaseAccess, IsolationLevel, ResultSet, SqlDialect, Statement, StatementLimits};
 
 const DIALECT: SqlDialect = SqlDialect::Postgres;
-/// The settings that choose the modes of later transactions. The runner begins those itself.
-const DEFAULT_MODE_WORDS: &str =
-    "characteristics default_transaction_isolation default_transaction_read_only";
 
 impl DatabaseAttempt {
     pub(super) async fn relay(
@@ -38,6 +38,12 @@ impl DatabaseAttempt {
                 "expected PostgreSQL for a driver, and the database {} is of another kind: use ctx.sql()",
                 database.name()
             )));
+        }
+
+        if access == DatabaseAccess::Write && state.has_changed_settings {
+            let reason = "ctx.sql() has changed a setting of the job's transaction, which a driver's statement would reset: \
+                          send the SET through the driver";
+            return Err(StatementError::invalid(reason.to_owned()));
         }
 
         let transaction = state.transaction_in(database);
@@ -161,34 +167,35 @@ impl DatabaseAttempt {
         query.limits = self.current_limits(query.limits);
         transaction.clock = self.clock.get().cloned();
 
-        let is_whole = matches!(frame, RelayFrame::BeginsTransaction(_))
-            || transaction.relayed == Some(RelayedTransaction::Whole);
+        let is_real = matches!(frame, RelayFrame::BeginsTransaction(_))
+            || transaction.relayed == Some(RelayedTransaction::Real);
         let answer = transaction.run(query).await;
 
         if transaction.is_open() {
             match frame {
                 RelayFrame::BeginsTransaction(_) => {
-                    transaction.relayed = Some(RelayedTransaction::Whole)
+                    transaction.relayed = Some(RelayedTransaction::Real)
                 }
                 RelayFrame::BeginsSavepoint(_) => {
                     transaction.relayed = Some(RelayedTransaction::Savepoint)
                 }
-                RelayFrame::EndsSavepoint => transaction.relayed = None,
+                RelayFrame::EndsSavepoint if answer.is_ok() => transaction.relayed = None,
+                RelayFrame::EndsSavepoint => transaction.roll_back_relayed().await?,
                 RelayFrame::OwnSavepoint | RelayFrame::ReadOnlySavepoint if answer.is_err() => {
-                    transaction.undo_savepoint(STATEMENT_SAVEPOINT).await?
+                    transaction.undo_savepoint(&STATEMENT_SAVEPOINT).await?
                 }
                 _ => {}
             }
         } else if let Err(StatementError::ForHandler(error)) = &answer {
             // An answer over the limits ends the connection, and with it the writes of earlier statements.
-            let has_lost_others = was_open && (!is_whole || frame == RelayFrame::ReadOnlySavepoint);
+            let has_lost_others = was_open && (!is_real || frame == RelayFrame::ReadOnlySavepoint);
             transaction.roll_back().await;
             if has_lost_others {
                 transaction.statement_error = Some(mask_parameters(
                     &error.to_string(),
                     outgoing.statement.parameters,
                 ));
-            } else if is_whole {
+            } else if is_real {
                 state.release_connection(outgoing.database);
             }
         }
@@ -208,7 +215,7 @@ impl DatabaseAttempt {
         let Some(transaction) = state.transaction_in(database) else {
             return Ok(());
         };
-        if transaction.relayed != Some(RelayedTransaction::Whole) {
+        if transaction.relayed != Some(RelayedTransaction::Real) {
             return Ok(transaction.roll_back_relayed().await?);
         }
 
@@ -235,7 +242,8 @@ impl DatabaseAttemptState {
     }
 }
 
-/// The first statement decides the isolation level of the attempt's transaction. A later one can't have a stricter level.
+/// The first statement decides the isolation level of the attempt's transaction. A later one can't have a stricter level,
+/// which a trial of `autocommit` ignores.
 fn choose_isolation(
     outgoing: OutgoingStatement<'_>,
     frame: RelayFrame,
@@ -250,7 +258,9 @@ fn choose_isolation(
 
     if !is_open {
         state.isolation = Some(wanted);
-    } else if wanted > state.isolation.unwrap_or_default() {
+    } else if outgoing.access == DatabaseAccess::Write
+        && wanted > state.isolation.unwrap_or_default()
+    {
         return Err(StatementError::invalid(format!(
             "the job is one transaction, and an earlier statement has begun it at a lower isolation level than {}: begin this \
              transaction first, or grant \"autocommit\" for {}",
@@ -259,48 +269,4 @@ fn choose_isolation(
         )));
     }
     Ok(())
-}
-
-/// Why a statement can't mean what it means on a connection of its own, if so.
-fn refusal(
-    statement: Statement<'_>,
-    access: DatabaseAccess,
-    position: RelayedPosition,
-) -> Option<String> {
-    if statement.has_word(DIALECT, "hourhand_receipts \"hourhand_receipts\"") {
-        return Some("the table hourhand_receipts is the runner's own".to_owned());
-    }
-    if statement.starts_with(DIALECT, "listen") {
-        return Some("LISTEN is not supported, because a job has no connection of its own: enqueue a job instead of NOTIFY".to_owned());
-    }
-
-    let level = match position {
-        RelayedPosition::Inside(modes) => modes.isolation,
-        RelayedPosition::Alone | RelayedPosition::Beside => IsolationLevel::default(),
-    };
-    if level >= IsolationLevel::RepeatableRead && statement.starts_with(DIALECT, "lock") {
-        return statement
-            .check_isolation(DIALECT, DatabaseAccess::Write, Some(level))
-            .err()
-            .map(String::from);
-    }
-
-    if statement.starts_with(DIALECT, "set reset") {
-        let advice = "choose the isolation level and READ ONLY when you begin each transaction";
-        return statement
-            .has_word(DIALECT, DEFAULT_MODE_WORDS)
-            .then(|| advice.to_owned());
-    }
-
-    let keyword = statement.session_write_keyword(DIALECT)?.to_uppercase();
-    match keyword.as_str() {
-        "SET" | "SET_CONFIG" => Some(format!(
-            "this {keyword} would not last for the connection: use a SET statement of its own, or set it for the transaction"
-        )),
-        "DECLARE" if matches!(position, RelayedPosition::Inside(_)) => None,
-        _ if access == DatabaseAccess::Write => None,
-        _ => Some(format!(
-            "{keyword} needs a session, and each transaction has its own: grant \"write\" for one session"
-        )),
-    }
 }

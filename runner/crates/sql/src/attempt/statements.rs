@@ -207,6 +207,8 @@ impl DatabaseAttempt {
         }
 
         state.statement_count += 1;
+        state.has_changed_settings |=
+            access == DatabaseAccess::Write && statement.may_change_settings(dialect);
 
         let (effect, bound) =
             check_and_bind(statement, dialect, access, state).map_err(StatementError::invalid)?;

@@ -19,8 +19,9 @@ use super::wire::{
     KEPT_BYTES_MAX, PostgresMessageReader, PostgresMessageStream, TRANSACTION_TIMEOUT,
     protocol_error, tags,
 };
-use crate::driver::RelayedQuery;
-use crate::relay::{RelayedAction, RelayedAnswer, WireBinding, WireColumn, WireParameter};
+use crate::relay::{
+    RelayedAction, RelayedAnswer, RelayedQuery, WireBinding, WireColumn, WireParameter,
+};
 use crate::{DbError, ResultSet, ServerNoticeLog, SqlDriverError, SqlValue, StatementLimits};
 
 /// The longest text of a number or a time. Their values take less memory.

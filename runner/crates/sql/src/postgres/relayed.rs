@@ -7,15 +7,38 @@ use hourhand_core::clock::Monotonic;
 use super::PostgresConnection;
 use super::own_statements::PostgresSettingScope;
 use super::pipeline::{SqlPipelineStep, SqlPipelineStepRole};
-use crate::driver::{DriverQuery, RelayFrame, RelayedQuery};
-use crate::relay::RelayedSettings;
+use crate::driver::DriverQuery;
+use crate::relay::{RelayFrame, RelayedQuery, RelayedSettings};
 use crate::{SqlDialect, Statement};
 
-/// The savepoint of a lone statement, and that of a transaction of the handler's driver.
-pub(crate) const STATEMENT_SAVEPOINT: &str = "hourhand_statement";
-pub(crate) const TRANSACTION_SAVEPOINT: &str = "hourhand_transaction";
+/// The statements for one of the runner's savepoints.
+pub(crate) struct Savepoint {
+    begin: &'static str,
+    pub(crate) roll_back: &'static str,
+    pub(crate) release: &'static str,
+}
+
+/// Around a statement outside of a transaction of the handler's driver.
+pub(crate) const STATEMENT_SAVEPOINT: Savepoint = Savepoint {
+    begin: "savepoint hourhand_statement",
+    roll_back: "rollback to hourhand_statement",
+    release: "release hourhand_statement",
+};
+
+/// Around such a transaction.
+pub(crate) const TRANSACTION_SAVEPOINT: Savepoint = Savepoint {
+    begin: "savepoint hourhand_transaction",
+    roll_back: "rollback to hourhand_transaction",
+    release: "release hourhand_transaction",
+};
 
 const READ_ONLY: &str = "set transaction read only";
+/// Runs deferred constraints and triggers, as a commit would. No statement returns to each constraint's own default, and
+/// deferring one only moves its error to the next commit.
+const RUN_DEFERRED: [&str; 2] = [
+    "set constraints all immediate",
+    "set constraints all deferred",
+];
 
 fn internal(text: &str) -> SqlPipelineStep<'_> {
     SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, text, &[])
@@ -38,28 +61,30 @@ impl PostgresConnection {
                 steps.push(statement);
             }
             RelayFrame::OwnSavepoint => {
-                steps.push(internal("savepoint hourhand_statement"));
+                steps.push(internal(STATEMENT_SAVEPOINT.begin));
                 steps.extend(settings);
                 steps.push(statement);
-                steps.push(internal("release hourhand_statement"));
+                steps.extend(RUN_DEFERRED.map(internal));
+                steps.push(internal(STATEMENT_SAVEPOINT.release));
 
                 let statement = Statement::new(query.text);
-                let may_set = statement.starts_with(SqlDialect::Postgres, "set reset do")
-                    || statement.has_word(SqlDialect::Postgres, "set_config");
-                if has_settings || may_set {
+                let is_block = statement.starts_with(SqlDialect::Postgres, "do");
+                if has_settings || is_block || statement.may_change_settings(SqlDialect::Postgres) {
                     steps.extend(self.restore_settings_steps(query.limits.deadline));
                 }
             }
             RelayFrame::ReadOnlySavepoint => {
-                steps.push(internal("savepoint hourhand_statement"));
+                steps.push(internal(STATEMENT_SAVEPOINT.begin));
+                // The rollback gives the open transaction its own settings and role back.
+                steps.extend(self.restore_settings_steps(query.limits.deadline));
                 steps.extend(settings);
                 steps.push(internal(READ_ONLY));
                 steps.push(statement);
-                steps.push(internal("rollback to hourhand_statement"));
-                steps.push(internal("release hourhand_statement"));
+                steps.push(internal(STATEMENT_SAVEPOINT.roll_back));
+                steps.push(internal(STATEMENT_SAVEPOINT.release));
             }
             RelayFrame::BeginsSavepoint(modes) => {
-                steps.push(internal("savepoint hourhand_transaction"));
+                steps.push(internal(TRANSACTION_SAVEPOINT.begin));
                 steps.extend(settings);
                 if modes.is_read_only {
                     steps.push(internal(READ_ONLY));
@@ -68,8 +93,10 @@ impl PostgresConnection {
             }
             RelayFrame::Continues => steps.push(statement),
             RelayFrame::EndsSavepoint => {
-                steps.push(internal("release hourhand_transaction"));
-                // What `SET LOCAL` has set would outlast a savepoint.
+                steps.extend(RUN_DEFERRED.map(internal));
+                // Cursors and the settings of `SET LOCAL` would outlast a savepoint.
+                steps.push(internal("close all"));
+                steps.push(internal(TRANSACTION_SAVEPOINT.release));
                 steps.extend(self.restore_settings_steps(query.limits.deadline));
             }
         }
@@ -92,7 +119,11 @@ impl PostgresConnection {
     fn restore_settings_steps(&mut self, deadline: Monotonic) -> [SqlPipelineStep<'static>; 3] {
         [
             internal("reset all"),
-            self.setup_step(PostgresSettingScope::Transaction, deadline),
+            self.setup_step(
+                SqlPipelineStepRole::Internal,
+                PostgresSettingScope::Transaction,
+                deadline,
+            ),
             self.identity_step(PostgresSettingScope::Transaction),
         ]
     }

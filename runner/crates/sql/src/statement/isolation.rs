@@ -49,7 +49,7 @@ impl IsolationLevel {
         }
     }
 
-    fn parse_prefix(words: &str) -> Option<Self> {
+    pub(crate) fn parse_prefix(words: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|level| words.starts_with(level.as_sql()))

@@ -1,4 +1,4 @@
-//! The PostgreSQL server that a handler's own driver connects to. Its sockets are buffers, and each statement takes the way
+//! The PostgreSQL server that a handler's own driver connects to. Its sockets are buffers, and each statement takes the path
 //! of those of `hourhand:job/sql`.
 //!
 //! It answers when the guest polls. By then each of the guest's tasks has sent what it can, and the order of the answers
@@ -17,9 +17,10 @@ use hourhand_sql::relay::{RelayedAction, RelayedCall};
 use hourhand_sql::{OversizeResultPolicy, ResultSet, Statement};
 
 use self::connection::Connection;
-use self::session::{Backend, EndpointError};
+use self::session::{EndpointError, StatementRunner};
 use self::sockets::SharedPipe;
 use super::host::{StatementError, denial_message, run_statement};
+use crate::attempt::checkpoint::stop_or_yield;
 use crate::attempt::guest::GuestInstanceData;
 use crate::capabilities::linkers::HostFunctionName;
 use crate::limits::host_usage::reserve_reply_buffer;
@@ -63,12 +64,13 @@ impl PostgresEndpoint {
             client
                 .connection
                 .receive(&pipe.take_sent(), pipe.is_closed_by_guest);
-            client.held_bytes = client.connection.memory_bytes() + pipe.unread_bytes();
+            client.held_bytes = client.connection.memory_bytes() + pipe.memory_bytes();
         }
 
         loop {
             let held_bytes: usize = self.clients.iter().map(|client| client.held_bytes).sum();
             reserve_reply_buffer(guest, held_bytes as u64)?;
+            stop_or_yield(guest).await?;
 
             let Some(index) = self.next_client() else {
                 break;
@@ -82,7 +84,7 @@ impl PostgresEndpoint {
 
             let mut pipe = client.pipe.lock();
             pipe.deliver(&reply, client.connection.has_ended());
-            client.held_bytes = client.connection.memory_bytes() + pipe.unread_bytes();
+            client.held_bytes = client.connection.memory_bytes() + pipe.memory_bytes();
         }
 
         self.clients.retain(|client| {
@@ -113,7 +115,7 @@ impl PostgresEndpoint {
     }
 }
 
-impl Backend for GuestInstanceData {
+impl StatementRunner for GuestInstanceData {
     fn check_grant(&mut self, database: &str) -> Result<(), EndpointError> {
         let grants = &self.capabilities.grants().sql;
         if grants.iter().any(|grant| grant.name.as_str() == database) {
@@ -125,20 +127,26 @@ impl Backend for GuestInstanceData {
         Err(StatementError::Denied(denial).into())
     }
 
-    async fn run(
-        &mut self,
-        database: &str,
-        text: &str,
-        call: &RelayedCall<'_>,
-    ) -> Result<ResultSet, EndpointError> {
+    fn admit(&mut self) -> Result<(), EndpointError> {
         let name = HostFunctionName {
             interface: "sql",
             function: "run",
         };
         self.capabilities
             .admit_call(name)
-            .map_err(EndpointError::Trap)?;
+            .map_err(EndpointError::Trap)
+    }
 
+    async fn checkpoint(&mut self) -> Result<(), EndpointError> {
+        stop_or_yield(self).await.map_err(EndpointError::Trap)
+    }
+
+    async fn run(
+        &mut self,
+        database: &str,
+        text: &str,
+        call: &RelayedCall<'_>,
+    ) -> Result<ResultSet, EndpointError> {
         let parameters = match call.action {
             RelayedAction::Execute(binding) => binding.values(),
             _ => Vec::new(),

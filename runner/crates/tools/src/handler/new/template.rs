@@ -167,7 +167,7 @@ pub(super) fn member_files(values: &TemplateVariables<'_>) -> Vec<(String, Strin
 pub(super) fn use_sqlx(files: &mut Vec<(String, String)>, values: &TemplateVariables<'_>) {
     const SQLX: &str = r#"sqlx = { version = "0.9", default-features = false, features = ["postgres", "runtime-tokio"] }"#;
     let manifest_name = format!("{}.toml", values.names.identifier);
-    files.retain(|(path, _)| path != "fixtures/no_name.toml");
+    files.retain(|(path, _)| !path.starts_with("fixtures/") || path == "fixtures/hello.toml");
 
     for (path, text) in files {
         let template = match path.as_str() {

@@ -9,7 +9,7 @@ use hourhand_sql::relay::{Oid, WireBinding, WireColumn, WireParameter};
 use super::control::{self, Control, ModeChanges};
 use super::messages::{Bind, Message, MessageBuffer, MessageError, Target, is_binary_at};
 use super::replies::{EmptyReply, Replies};
-use super::session::{Answer, Backend, EndpointError, Session};
+use super::session::{Answer, EndpointError, Session, StatementRunner};
 use super::{FEATURE_NOT_SUPPORTED, PROGRAM_LIMIT_EXCEEDED};
 
 const PROTOCOL_VIOLATION: &str = "08P01";
@@ -94,7 +94,7 @@ impl Connection {
     /// The trap that ends the guest.
     pub(super) async fn answer_next(
         &mut self,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
         is_beside_transaction: bool,
     ) -> wasmtime::Result<Vec<u8>> {
         self.session.is_beside_transaction = is_beside_transaction;
@@ -111,7 +111,7 @@ impl Connection {
         );
 
         let answered = match message {
-            Ok(message) => self.answer(message, backend).await,
+            Ok(message) => self.answer(message, runner).await,
             Err(error @ MessageError::TooLong(_)) => Err(EndpointError::new(
                 PROGRAM_LIMIT_EXCEEDED,
                 error.to_string(),
@@ -133,7 +133,7 @@ impl Connection {
             self.end_batch();
         }
         if self.has_ended
-            && let Err(EndpointError::Trap(trap)) = self.session.roll_back(backend).await
+            && let Err(EndpointError::Trap(trap)) = self.session.roll_back(runner).await
         {
             return Err(trap);
         }
@@ -143,12 +143,12 @@ impl Connection {
     async fn answer(
         &mut self,
         message: Message,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<(), EndpointError> {
         match message {
             Message::EncryptionRequest => self.replies.refuse_encryption(),
             Message::Startup(parameters) => {
-                self.session.start(parameters, backend)?;
+                self.session.start(parameters, runner)?;
                 self.replies.accept_login();
                 self.end_batch();
             }
@@ -157,15 +157,15 @@ impl Connection {
             Message::Flush => {}
             _ if self.batch == BatchState::Failed => {}
 
-            Message::Query(text) => self.run_simple_query(&text, backend).await?,
+            Message::Query(text) => self.run_simple_query(&text, runner).await?,
             Message::Parse { name, text, types } => self.parse(name, &text, types)?,
             Message::Bind(bind) => self.bind(bind)?,
             Message::Describe(Target::Statement(name)) => {
-                self.describe_statement(&name, backend).await?
+                self.describe_statement(&name, runner).await?
             }
-            Message::Describe(Target::Portal(name)) => self.describe_portal(&name, backend).await?,
+            Message::Describe(Target::Portal(name)) => self.describe_portal(&name, runner).await?,
             Message::Execute { portal, rows_max } => {
-                self.execute(&portal, rows_max, backend).await?
+                self.execute(&portal, rows_max, runner).await?
             }
             Message::Close(target) => {
                 match target {
@@ -186,34 +186,39 @@ impl Connection {
         self.replies.ready(self.session.status());
     }
 
-    /// Several statements are one transaction, unless they begin or end one themselves.
+    /// Several statements are one transaction, unless the first begins one.
     async fn run_simple_query(
         &mut self,
         text: &str,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<(), EndpointError> {
-        let needs_transaction =
-            |text| Control::parse(text).is_none() && !control::is_session_setting(text);
         let controls_transaction = |text| {
             matches!(
                 Control::parse(text),
                 Some(Control::Begin(_) | Control::Commit | Control::Rollback)
             )
         };
+        let needs_transaction =
+            |text: &str| Control::parse(text).is_none() && !control::is_session_setting(text);
 
         let is_implicit_transaction = !self.session.is_in_transaction()
             && control::split(text).nth(1).is_some()
-            && control::split(text).any(needs_transaction)
-            && !control::split(text).any(controls_transaction);
+            && control::split(text)
+                .take_while(|text| !controls_transaction(text))
+                .any(needs_transaction);
         if !is_implicit_transaction {
-            return self.run_statements(text, backend).await;
+            return self.run_statements(text, runner).await;
+        }
+        if control::split(text).any(controls_transaction) {
+            let reason = "expected BEGIN as the first statement of a query that begins or ends a transaction";
+            return Err(EndpointError::new(FEATURE_NOT_SUPPORTED, reason));
         }
 
-        self.session.begin(ModeChanges::default())?;
-        match self.run_statements(text, backend).await {
-            Ok(()) => self.session.commit(backend).await.map(drop),
+        self.session.begin(ModeChanges::default(), runner)?;
+        match self.run_statements(text, runner).await {
+            Ok(()) => self.session.commit(runner).await.map(drop),
             Err(EndpointError::ForDriver(error)) => {
-                self.session.roll_back(backend).await?;
+                self.session.roll_back(runner).await?;
                 Err(EndpointError::ForDriver(error))
             }
             Err(trap) => Err(trap),
@@ -223,13 +228,14 @@ impl Connection {
     async fn run_statements(
         &mut self,
         text: &str,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<(), EndpointError> {
         if control::split(text).next().is_none() {
             self.replies.empty(EmptyReply::EmptyQuery);
         }
 
         for statement in control::split(text) {
+            runner.checkpoint().await?;
             if self.replies.0.len() > hourhand_sql::ANSWER_BYTES_MAX {
                 let reason =
                     "the answers to this query are too large: send its statements one by one";
@@ -238,7 +244,7 @@ impl Connection {
 
             let answer = self
                 .session
-                .execute(statement, &WireBinding::default(), backend)
+                .execute(statement, &WireBinding::default(), runner)
                 .await?;
             if !answer.columns.is_empty() || !answer.rows.is_empty() {
                 self.replies.columns(&answer.columns);
@@ -295,12 +301,12 @@ impl Connection {
     async fn describe_statement(
         &mut self,
         name: &str,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<(), EndpointError> {
         let statement = find(&mut self.statements, name, UNKNOWN_STATEMENT)?;
         let answer = self
             .session
-            .describe(&statement.text, &statement.parameter_types, backend)
+            .describe(&statement.text, &statement.parameter_types, runner)
             .await?;
 
         statement.column_types = Some(column_types(&answer.columns));
@@ -313,12 +319,12 @@ impl Connection {
     async fn describe_portal(
         &mut self,
         name: &str,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<(), EndpointError> {
         let portal = find(&mut self.portals, name, UNKNOWN_PORTAL)?;
         let mut answer = self
             .session
-            .describe(&portal.statement.text, &portal.binding.types, backend)
+            .describe(&portal.statement.text, &portal.binding.types, runner)
             .await?;
 
         for (index, (_, column)) in answer.columns.iter_mut().enumerate() {
@@ -341,7 +347,7 @@ impl Connection {
         &mut self,
         name: &str,
         rows_max: Option<usize>,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<(), EndpointError> {
         let portal = find(&mut self.portals, name, UNKNOWN_PORTAL)?;
 
@@ -355,7 +361,7 @@ impl Connection {
 
                 let answer = self
                     .session
-                    .execute(&portal.statement.text, &portal.binding, backend)
+                    .execute(&portal.statement.text, &portal.binding, runner)
                     .await?;
                 portal.statement.check_columns(&answer)?;
                 portal.bytes += answer

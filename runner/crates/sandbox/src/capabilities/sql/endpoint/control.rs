@@ -1,7 +1,7 @@
 //! Recognises the statements that the endpoint answers itself, and splits a text into its statements.
 
 use hourhand_sql::relay::TransactionModes;
-use hourhand_sql::{IsolationLevel, SqlDialect, SqlToken, tokens};
+use hourhand_sql::{IsolationLevel, SqlDialect, SqlToken, Statement, tokens};
 
 const DIALECT: SqlDialect = SqlDialect::Postgres;
 /// No statement of [`Control`] has more tokens, unless it repeats itself.
@@ -105,6 +105,14 @@ impl Control {
             _ => return None,
         })
     }
+}
+
+pub(super) fn starts_with(text: &str, words: &str) -> bool {
+    Statement::new(text).starts_with(DIALECT, words)
+}
+
+pub(super) fn is_reset_all(text: &str) -> bool {
+    starts_with(text, "reset") && Statement::new(text).has_word(DIALECT, "all")
 }
 
 /// Whether a statement changes a setting for the rest of its session.

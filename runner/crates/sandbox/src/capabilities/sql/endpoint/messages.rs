@@ -3,6 +3,8 @@
 use bytes::{Buf, Bytes, BytesMut};
 use hourhand_sql::relay::{Oid, WireParameter};
 
+use super::sockets::BUFFER_BYTES;
+
 /// The longest message, in bytes. It is also the limit of a statement of `hourhand:job/sql` with its parameters.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// The longest name of a statement, a portal or a startup parameter, in bytes.
@@ -95,6 +97,11 @@ impl MessageBuffer {
             return Ok(None);
         };
         let mut body = self.bytes.split_to(length).freeze();
+        if length > BUFFER_BYTES {
+            // Lets the large allocation go with the message.
+            self.bytes = BytesMut::from(&self.bytes[..]);
+        }
+
         let tag = self.has_started.then(|| body.get_u8());
         body.advance(LENGTH_BYTES);
 

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use hourhand_sql::relay::{
-    Oid, RelayedAction, RelayedCall, RelayedPosition, RelayedSettings, TransactionModes,
-    WireBinding, WireColumn,
+    ONLY_READS_BESIDE_TRANSACTION, Oid, RelayedAction, RelayedCall, RelayedPosition,
+    RelayedSettings, TransactionModes, WireBinding, WireColumn,
 };
-use hourhand_sql::{DbError, ResultSet, SqlDialect, Statement};
+use hourhand_sql::{DbError, ResultSet};
 
-use super::control::{Control, ModeChanges, is_session_setting};
+use super::control::{Control, ModeChanges, is_reset_all, is_session_setting, starts_with};
 use super::replies::TransactionStatus;
 use super::{FEATURE_NOT_SUPPORTED, PROGRAM_LIMIT_EXCEEDED};
 
@@ -15,8 +15,11 @@ const READ_ONLY_TRANSACTION: &str = "25006";
 const IN_FAILED_TRANSACTION: &str = "25P02";
 const NO_TRANSACTION: &str = "25P01";
 
+const OTHER_TRANSACTION_FAILED: &str = "the transaction of another connection has failed, and a job has only one connection to the database: roll it back first";
+
 /// The most `SET` statements that a connection keeps. They are sent again with each of its transactions.
 const SETTINGS_MAX: usize = 100;
+const SETTING_BYTES_MAX: usize = 4_096;
 /// The startup parameters that change no result, as all values are binary or in the runner's own formats.
 const IGNORED_PARAMETERS: [&str; 5] = [
     "user",
@@ -26,9 +29,15 @@ const IGNORED_PARAMETERS: [&str; 5] = [
     "extra_float_digits",
 ];
 
-/// The way to the databases. The protocol has no other.
-pub(super) trait Backend {
+/// Runs the statements of a connection. The protocol reaches nothing else.
+pub(super) trait StatementRunner {
     fn check_grant(&mut self, database: &str) -> Result<(), EndpointError>;
+
+    /// Counts a statement or a transaction, which a workflow may have only inside a step.
+    fn admit(&mut self) -> Result<(), EndpointError>;
+
+    /// Lets other jobs run, and stops a guest that is past its deadline. One message can have a million statements.
+    async fn checkpoint(&mut self) -> Result<(), EndpointError>;
 
     async fn run(
         &mut self,
@@ -102,7 +111,7 @@ impl Session {
     pub(super) fn start(
         &mut self,
         parameters: Vec<(String, String)>,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<(), EndpointError> {
         for (name, value) in parameters {
             match name.as_str() {
@@ -120,7 +129,7 @@ impl Session {
                 }
             }
         }
-        backend.check_grant(&self.database)
+        runner.check_grant(&self.database)
     }
 
     pub(super) fn is_in_transaction(&self) -> bool {
@@ -156,12 +165,12 @@ impl Session {
         &mut self,
         text: &str,
         types: &[Oid],
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<Answer, EndpointError> {
         if Control::parse(text).is_some() {
             return Ok(Answer::default());
         }
-        self.relay(text, RelayedAction::Describe(types), backend)
+        self.relay(text, RelayedAction::Describe(types), runner)
             .await
     }
 
@@ -169,30 +178,32 @@ impl Session {
         &mut self,
         text: &str,
         binding: &WireBinding,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<Answer, EndpointError> {
-        let is_unused = self
+        let is_before_first_statement = self
             .transaction
             .as_ref()
             .is_none_or(|it| !it.has_statements && !it.has_failed);
 
         let command = match Control::parse(text) {
             Some(Control::Empty) => "",
-            Some(Control::Begin(changes)) => self.begin(changes).map(|()| "BEGIN")?,
-            Some(Control::Commit) => self.commit(backend).await?,
-            Some(Control::Rollback) => self.roll_back(backend).await?,
-            Some(Control::SetTransaction(changes)) if is_unused => {
+            Some(Control::Begin(changes)) => self.begin(changes, runner).map(|()| "BEGIN")?,
+            Some(Control::Commit) => self.commit(runner).await?,
+            Some(Control::Rollback) => self.roll_back(runner).await?,
+            Some(Control::SetTransaction(changes)) if is_before_first_statement => {
                 if let Some(transaction) = &mut self.transaction {
                     transaction.modes = changes.apply_to(transaction.modes);
                 }
                 "SET"
             }
-            Some(Control::UseUtc) if is_unused && self.settings.statements.is_empty() => {
+            Some(Control::UseUtc)
+                if is_before_first_statement && self.settings.statements.is_empty() =>
+            {
                 self.settings.is_utc = true;
                 "SET"
             }
-            Some(Control::UseUtf8) if is_unused => "SET",
-            _ => return self.execute_on_server(text, binding, backend).await,
+            Some(Control::UseUtf8) if is_before_first_statement => "SET",
+            _ => return self.execute_on_server(text, binding, runner).await,
         };
 
         Ok(Answer {
@@ -205,26 +216,41 @@ impl Session {
         &mut self,
         text: &str,
         binding: &WireBinding,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<Answer, EndpointError> {
         let is_setting = is_session_setting(text);
-        if is_setting && self.settings.statements.len() >= SETTINGS_MAX {
+        if is_setting
+            && (self.settings.statements.len() >= SETTINGS_MAX || text.len() > SETTING_BYTES_MAX)
+        {
             return Err(EndpointError::new(
                 PROGRAM_LIMIT_EXCEEDED,
                 format!(
-                    "a connection may have at most {SETTINGS_MAX} different SET statements: use SET LOCAL in a transaction"
+                    "a connection may have at most {SETTINGS_MAX} different SET statements, each of {SETTING_BYTES_MAX} bytes: \
+                     use SET LOCAL in a transaction"
                 ),
             ));
         }
 
+        let has_new_settings = self
+            .transaction
+            .as_ref()
+            .is_some_and(|it| it.settings_before != self.settings);
+        if has_new_settings && starts_with(text, "rollback") {
+            let reason =
+                "a rollback to a savepoint can't undo this transaction's SET: use SET LOCAL";
+            return Err(EndpointError::new(FEATURE_NOT_SUPPORTED, reason));
+        }
+
         let answer = self
-            .relay(text, RelayedAction::Execute(binding), backend)
+            .relay(text, RelayedAction::Execute(binding), runner)
             .await?;
         if let Some(transaction) = &mut self.transaction {
             // Only a rollback to a savepoint succeeds in a failed transaction.
             transaction.has_failed = false;
         }
-        if is_setting {
+        if is_reset_all(text) {
+            self.settings.statements.clear();
+        } else if is_setting {
             self.settings.statements.retain(|earlier| earlier != text);
             self.settings.statements.push(text.to_owned());
         }
@@ -232,7 +258,12 @@ impl Session {
     }
 
     /// Does nothing in an open transaction, as on the server.
-    pub(super) fn begin(&mut self, changes: ModeChanges) -> Result<(), EndpointError> {
+    pub(super) fn begin(
+        &mut self,
+        changes: ModeChanges,
+        runner: &mut impl StatementRunner,
+    ) -> Result<(), EndpointError> {
+        runner.admit()?;
         if self.status() == TransactionStatus::Failed {
             return Err(failed_transaction_error());
         }
@@ -256,26 +287,26 @@ impl Session {
     /// Returns the command tag. A failed transaction is rolled back.
     pub(super) async fn commit(
         &mut self,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<&'static str, EndpointError> {
         if self.status() == TransactionStatus::Failed {
-            return self.roll_back(backend).await;
+            return self.roll_back(runner).await;
         }
 
         if self.transaction.take().is_some_and(|it| it.has_statements) {
-            self.relay("COMMIT", RelayedAction::Commit, backend).await?;
+            self.relay("COMMIT", RelayedAction::Commit, runner).await?;
         }
         Ok("COMMIT")
     }
 
     pub(super) async fn roll_back(
         &mut self,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<&'static str, EndpointError> {
         if let Some(transaction) = self.transaction.take() {
             self.settings = transaction.settings_before;
             if transaction.has_statements {
-                self.relay("ROLLBACK", RelayedAction::Rollback, backend)
+                self.relay("ROLLBACK", RelayedAction::Rollback, runner)
                     .await?;
             }
         }
@@ -286,12 +317,10 @@ impl Session {
         &mut self,
         text: &str,
         action: RelayedAction<'_>,
-        backend: &mut impl Backend,
+        runner: &mut impl StatementRunner,
     ) -> Result<Answer, EndpointError> {
-        let starts_with = |words| Statement::new(text).starts_with(SqlDialect::Postgres, words);
-
         let position = match &mut self.transaction {
-            Some(transaction) if transaction.has_failed && !starts_with("rollback") => {
+            Some(transaction) if transaction.has_failed && !starts_with(text, "rollback") => {
                 return Err(failed_transaction_error());
             }
             Some(transaction) => {
@@ -300,7 +329,7 @@ impl Session {
             }
             // The job's own transaction would accept these.
             None if matches!(action, RelayedAction::Execute(_))
-                && starts_with("savepoint release rollback") =>
+                && starts_with(text, "savepoint release rollback") =>
             {
                 return Err(EndpointError::new(
                     NO_TRANSACTION,
@@ -311,19 +340,22 @@ impl Session {
             None => RelayedPosition::Alone,
         };
 
+        runner.admit()?;
         let call = RelayedCall {
             action,
             position,
             settings: &self.settings,
         };
-        match backend.run(&self.database, text, &call).await {
+        match runner.run(&self.database, text, &call).await {
             Ok(result) => Ok(result.into()),
-            Err(EndpointError::ForDriver(mut error))
-                if position == RelayedPosition::Beside
-                    && error.sqlstate == READ_ONLY_TRANSACTION =>
-            {
-                error.message += ": while a job has an open transaction, its other connections can only read: write in that \
-                                  transaction, or after its end";
+            Err(EndpointError::ForDriver(mut error)) if position == RelayedPosition::Beside => {
+                match error.sqlstate.as_str() {
+                    READ_ONLY_TRANSACTION => {
+                        error.message += &format!(": {ONLY_READS_BESIDE_TRANSACTION}")
+                    }
+                    IN_FAILED_TRANSACTION => error.message = OTHER_TRANSACTION_FAILED.to_owned(),
+                    _ => {}
+                }
                 Err(EndpointError::ForDriver(error))
             }
             Err(error) => Err(error),

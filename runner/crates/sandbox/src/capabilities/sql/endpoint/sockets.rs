@@ -1,12 +1,14 @@
 //! `wasi:sockets/tcp` over buffers. No real socket is opened, and a guest can connect only to [`ENDPOINT_ADDRESS`].
 
+use std::collections::VecDeque;
+use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use wasmtime::component::{Linker, Resource, ResourceType, Val};
+use wasmtime::component::{Lift, Linker, LinkerInstance, Lower, Resource, ResourceType};
 use wasmtime::{Result, StoreContextMut};
 use wasmtime_wasi::WasiView;
 use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddressFamily, IpSocketAddress};
@@ -25,16 +27,11 @@ const ENDPOINT_ADDRESS: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 5432));
 /// The most connections of a guest. Each takes six of its resources.
 const CONNECTIONS_MAX: usize = 128;
-/// How much a guest can send before it must poll, in bytes. Until then, that memory isn't counted.
-const SENT_BYTES_MAX: usize = 16 << 10;
+/// The usual size of a buffer. A guest must poll after it has sent this much, and until then that memory isn't counted.
+pub(super) const BUFFER_BYTES: usize = 16 << 10;
 
 pub(crate) const CREATE_INTERFACE: &str = "wasi:sockets/tcp-create-socket@0.2.12";
 pub(crate) const TCP_INTERFACE: &str = "wasi:sockets/tcp@0.2.12";
-
-/// These methods fail with `access-denied`.
-const DENIED_METHODS: &str = "start-bind finish-bind start-listen finish-listen accept";
-/// These options mean nothing for a buffer. They can't be read, and setting them does nothing.
-const OPTIONS: &str = "keep-alive-enabled keep-alive-idle-time keep-alive-interval keep-alive-count hop-limit receive-buffer-size send-buffer-size";
 
 type Store<'a> = StoreContextMut<'a, GuestInstanceData>;
 type SocketReply<T> = Result<(Result<T, ErrorCode>,)>;
@@ -43,7 +40,7 @@ type SocketReply<T> = Result<(Result<T, ErrorCode>,)>;
 #[derive(Default)]
 pub(super) struct Pipe {
     sent: BytesMut,
-    unread: BytesMut,
+    unread: VecDeque<u8>,
     /// The guest sends no more.
     pub(super) is_closed_by_guest: bool,
     /// The guest reads no more either.
@@ -59,12 +56,12 @@ impl Pipe {
     }
 
     pub(super) fn deliver(&mut self, reply: &[u8], is_last: bool) {
-        self.unread.extend_from_slice(reply);
+        self.unread.extend(reply);
         self.is_closed_by_endpoint = is_last;
     }
 
-    pub(super) fn unread_bytes(&self) -> usize {
-        self.unread.len()
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.unread.capacity()
     }
 }
 
@@ -86,7 +83,6 @@ pub(crate) fn link(linker: &mut Linker<GuestInstanceData>) -> Result<()> {
         .func_wrap("create-tcp-socket", create)?;
 
     let mut tcp = linker.instance(TCP_INTERFACE)?;
-    let method = |name: &str| format!("[method]tcp-socket.{name}");
     tcp.resource("tcp-socket", ResourceType::host::<Socket>(), drop_socket)?;
     tcp.func_wrap(&method("start-connect"), start_connect)?;
     tcp.func_wrap(&method("finish-connect"), finish_connect)?;
@@ -99,21 +95,53 @@ pub(crate) fn link(linker: &mut Linker<GuestInstanceData>) -> Result<()> {
         Ok((false,))
     })?;
 
-    let mut always_return = |name: &str, result: Result<(), &'static str>| {
-        tcp.func_new(&method(name), move |_, _, _, results| {
-            let to_value = |code: &str| Some(Box::new(Val::Enum(code.to_owned())));
-            results.fill(Val::Result(result.map(|()| None).map_err(to_value)));
-            Ok(())
-        })
-    };
-    for name in DENIED_METHODS.split(' ') {
-        always_return(name, Err("access-denied"))?;
+    tcp.func_wrap(
+        &method("start-bind"),
+        |_, _: (Resource<Socket>, Resource<Network>, IpSocketAddress)| {
+            Ok((Err::<(), _>(ErrorCode::AccessDenied),))
+        },
+    )?;
+    tcp.func_wrap(
+        &method("accept"),
+        unsupported::<(
+            Resource<Socket>,
+            Resource<DynInputStream>,
+            Resource<DynOutputStream>,
+        )>,
+    )?;
+    for name in ["finish-bind", "start-listen", "finish-listen"] {
+        tcp.func_wrap(&method(name), unsupported::<()>)?;
     }
-    for name in OPTIONS.split(' ') {
-        always_return(name, Err("not-supported"))?;
-        always_return(&format!("set-{name}"), Ok(()))?;
-    }
-    always_return("set-listen-backlog-size", Ok(()))
+    tcp.func_wrap(&method("set-listen-backlog-size"), ignore::<u64>)?;
+
+    link_option::<bool>(&mut tcp, "keep-alive-enabled")?;
+    link_option::<u64>(&mut tcp, "keep-alive-idle-time")?;
+    link_option::<u64>(&mut tcp, "keep-alive-interval")?;
+    link_option::<u32>(&mut tcp, "keep-alive-count")?;
+    link_option::<u8>(&mut tcp, "hop-limit")?;
+    link_option::<u64>(&mut tcp, "receive-buffer-size")?;
+    link_option::<u64>(&mut tcp, "send-buffer-size")
+}
+
+fn method(name: &str) -> String {
+    format!("[method]tcp-socket.{name}")
+}
+
+/// An option means nothing for a buffer. It can't be read, and setting it does nothing.
+fn link_option<T: Lift + Lower + 'static>(
+    tcp: &mut LinkerInstance<'_, GuestInstanceData>,
+    name: &str,
+) -> Result<()> {
+    tcp.func_wrap(&method(name), unsupported::<T>)?;
+    tcp.func_wrap(&method(&format!("set-{name}")), ignore::<T>)
+}
+
+fn unsupported<T>(_: Store<'_>, _: (Resource<Socket>,)) -> SocketReply<T> {
+    Ok((Err(ErrorCode::NotSupported),))
+}
+
+fn ignore<T>(_: Store<'_>, _: (Resource<Socket>, T)) -> SocketReply<()> {
+    Ok((Ok(()),))
 }
 
 fn socket_mut<'a>(store: &'a mut Store<'_>, socket: &Resource<Socket>) -> Result<&'a mut Socket> {
@@ -270,8 +298,14 @@ impl InputStream for ReplyStream {
             return Err(StreamError::Closed);
         }
 
-        let length = pipe.unread.len().min(bytes_max);
-        Ok(pipe.unread.split_to(length).freeze())
+        let mut bytes = vec![0; pipe.unread.len().min(bytes_max)];
+        pipe.unread
+            .read_exact(&mut bytes)
+            .map_err(|error| StreamError::Trap(error.into()))?;
+        if pipe.unread.is_empty() {
+            pipe.unread.shrink_to(BUFFER_BYTES);
+        }
+        Ok(bytes.into())
     }
 }
 
@@ -290,7 +324,7 @@ impl OutputStream for RequestStream {
         if pipe.is_closed_by_guest || pipe.is_closed_by_endpoint {
             return Err(StreamError::Closed);
         }
-        Ok(SENT_BYTES_MAX - pipe.sent.len())
+        Ok(BUFFER_BYTES - pipe.sent.len())
     }
 
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {

@@ -4,7 +4,7 @@ use hourhand_sql::relay::{RelayedAction, RelayedAnswer, RelayedCall, RelayedPosi
 use hourhand_sql::{IsolationLevel, ResultSet};
 
 use super::connection::Connection;
-use super::session::{Backend, EndpointError};
+use super::session::{EndpointError, StatementRunner};
 use crate::journal::SeededRng;
 
 /// Fails each statement with the word `fail`, and answers all others with three rows.
@@ -13,12 +13,20 @@ struct MockDatabase {
     calls: Vec<(String, RelayedPosition, Vec<String>)>,
 }
 
-impl Backend for MockDatabase {
+impl StatementRunner for MockDatabase {
     fn check_grant(&mut self, database: &str) -> Result<(), EndpointError> {
         match database {
             "shop" => Ok(()),
             _ => Err(EndpointError::new("42501", "denied")),
         }
+    }
+
+    fn admit(&mut self) -> Result<(), EndpointError> {
+        Ok(())
+    }
+
+    async fn checkpoint(&mut self) -> Result<(), EndpointError> {
+        Ok(())
     }
 
     async fn run(
@@ -219,6 +227,7 @@ fn the_statements_of_one_simple_query_are_one_transaction() {
     let mut client = Client::logged_in();
     client.send(&query("a ';'; b;"));
     client.send(&query("c; fail; d"));
+    assert_eq!(client.send(&query("e; fail; commit")), "E(0A000)Z(I)");
 
     assert_eq!(
         client.texts(),
@@ -239,6 +248,7 @@ fn the_end_of_a_connection_rolls_its_transaction_back() {
 fn a_setting_lasts_for_its_connection_unless_it_is_rolled_back() {
     let mut client = Client::logged_in();
     for text in [
+        "set z = 1; reset all",
         "set a = 1",
         "set fail = 1",
         "begin; set b = 1; rollback",
@@ -249,6 +259,11 @@ fn a_setting_lasts_for_its_connection_unless_it_is_rolled_back() {
     }
 
     assert_eq!(client.database.calls.last().unwrap().2, ["set a = 1"]);
+    assert!(
+        client
+            .send(&query("begin; savepoint s; set d = 1; rollback to s"))
+            .ends_with("E(0A000)Z(E)")
+    );
 }
 
 #[test]
