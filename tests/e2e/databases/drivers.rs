@@ -150,8 +150,11 @@ fn each_grant_holds() {
     run_script(
         &site,
         &[
-            ("ctx: set local a.b = 1", "changed 0"),
-            ("a: select 1", "0A000 ctx.sql() has changed a setting"),
+            ("ctx: select 1", "changed 0"),
+            (
+                "a: select 1",
+                "0A000 with the grant \"write\", a job can't use both",
+            ),
         ],
     );
     assert_error(
@@ -167,7 +170,7 @@ fn each_grant_holds() {
         ),
         (
             ["a: simple begin; select 1", "ctx: select 1"],
-            "a transaction of the handler's driver is open",
+            "can't use both ctx.sql() and a driver",
         ),
     ] {
         let lines = [&["a: insert into orders values (2)"], &last_lines[..]].concat();
@@ -220,23 +223,19 @@ fn each_grant_holds() {
     assert_eq!(site.db.rows(IDS), [["1"]]);
     reader.stop();
 
-    site.db
-        .admin("alter system set default_transaction_isolation = 'repeatable read'");
-    site.db.admin("select pg_reload_conf()");
-    let _runner = runner(&site, "autocommit", "");
-    run_script(
-        &site,
-        &[(
-            "a: simple begin; show transaction_isolation",
-            "repeatable read",
-        )],
-    );
+    let mut committer = runner(&site, "autocommit", "");
     assert_error(
         &run(&site, "sqlx_script", commits_and_fails),
         "failed on purpose",
     );
     run_script(&site, &[("a: vacuum orders", "")]);
     assert_eq!(site.db.rows(IDS), [["1 2"]]);
+    committer.stop();
+
+    site.db
+        .admin("alter role all set default_transaction_isolation = 'repeatable read'");
+    let _runner = runner(&site, "write", "");
+    run_script(&site, &[("a: select 1", "0A000 expected READ COMMITTED")]);
 }
 
 #[test]

@@ -78,8 +78,8 @@ struct DatabaseAttemptState {
     session: Option<ConnectionPoolSlot>,
     /// The keyword, such as `SET`, with which a module's last statement has changed its session.
     session_keyword: Option<String>,
-    /// Whether a statement that isn't relayed has changed a setting of the attempt's transaction.
-    has_changed_settings: bool,
+    /// Whether the statements with the grant `write` are relayed. `None` before the first.
+    are_writes_relayed: Option<bool>,
     is_one_statement: bool,
     has_passed_parameters: bool,
     /// See [`AttemptConnectionOptions::counts_only_changed_rows`].
@@ -196,7 +196,7 @@ impl DatabaseAttempt {
         let state = &mut *self.state.lock().await;
         state.statement_count = 0;
         state.session_keyword = None;
-        state.has_changed_settings = false;
+        state.are_writes_relayed = None;
 
         let mut keeps_earlier_steps = true;
         for transaction in &mut state.transactions {

@@ -30,6 +30,7 @@ use self::own_statements::{PROBE, PostgresServerInfo, PostgresSettingScope};
 use self::pipeline::{
     PipelineReply, PostgresPipelineClient, SqlPipelineStep, SqlPipelineStepRole, TransactionStatus,
 };
+use self::relayed::OTHER_DEFAULT_ISOLATION;
 pub(crate) use self::relayed::{STATEMENT_SAVEPOINT, Savepoint, TRANSACTION_SAVEPOINT};
 use self::types::TypeCatalogCache;
 pub(crate) use self::wire::PostgresMessageReader;
@@ -55,10 +56,8 @@ struct PostgresConnection {
     is_pooled: bool,
     /// Whether the server can end a statement whose client has gone.
     can_watch_client: bool,
-    /// The level of a statement without `begin`. A serializable read can fail the transactions of others.
-    default_isolation: IsolationLevel,
-    /// Whether a relayed statement has begun the transaction.
-    is_begun_by_relay: bool,
+    /// Whether a statement without `begin` is READ COMMITTED. A serializable read can fail the transactions of others.
+    is_read_committed: bool,
     is_one_statement: bool,
     isolation: IsolationLevel,
     idle_timeout: Duration,
@@ -139,8 +138,7 @@ pub(crate) async fn connect(
         parameter_type_cache: ParameterTypeCache::default(),
         is_pooled,
         can_watch_client: probe.can_watch_client,
-        default_isolation: probe.default_isolation,
-        is_begun_by_relay: false,
+        is_read_committed: probe.is_read_committed,
         is_one_statement: false,
         isolation: IsolationLevel::default(),
         idle_timeout: settings.idle_timeout,
@@ -235,7 +233,6 @@ impl PostgresConnection {
 
         // After an earlier failure, the server has skipped the reset.
         self.needs_reset = reply.failure.is_some();
-        self.is_begun_by_relay = false;
     }
 
     /// The step for a handler's statement. This may ask the server about its placeholders, in the open transaction.
@@ -344,7 +341,10 @@ impl PostgresConnection {
         }
 
         check_sendable(query.text, query.parameters)?;
-        self.is_begun_by_relay = query.relayed.is_some();
+        if query.relayed.is_some() && !self.is_read_committed {
+            return Err(SqlDriverError::Invalid(OTHER_DEFAULT_ISOLATION.to_owned()));
+        }
+
         let commits = commit_timing == PipelineCommitTiming::AsSoonAsPossible
             && (mode == TransactionAccessMode::ReadOnly
                 || returns_nothing(query.text)
@@ -547,9 +547,7 @@ impl DriverConnection for PostgresConnection {
     ) -> Result<ResultSet, SqlDriverError> {
         // Behind a pooler, another client would inherit the session's state. A single statement
         // needs no session, which saves round trips.
-        if self.is_pooled
-            || self.is_one_statement && self.default_isolation == IsolationLevel::ReadCommitted
-        {
+        if self.is_pooled || self.is_one_statement && self.is_read_committed {
             return self.run_standalone(query, is_read_only).await;
         }
         check_sendable(query.text, query.parameters)?;
@@ -668,9 +666,7 @@ impl DriverConnection for PostgresConnection {
     }
 
     async fn poll(&mut self, query: DriverQuery<'_>) -> Result<Option<i64>, SqlDriverError> {
-        if self.default_isolation != IsolationLevel::ReadCommitted
-            || self.search_path != SqlValue::Null
-        {
+        if !self.is_read_committed || self.search_path != SqlValue::Null {
             let is_read_only = true;
             let rows = self.run_standalone(query, is_read_only).await?;
             return Ok(rows.first_integer());

@@ -5,7 +5,7 @@ pub(super) type Script = &'static [(&'static str, &'static str)];
 pub(super) const SCHEMA: &str =
     "drop table if exists items, orders, other.orders; create schema if not exists other;
     create table orders (id bigint primary key, note text, visits int not null default 0);
-    create table items (order_id bigint references orders deferrable initially deferred);
+    create table items (order_id bigint references orders deferrable initially deferred, unique (order_id) deferrable);
     create table other.orders as select 'elsewhere' as note;
     insert into orders values (1, 'green tea');";
 
@@ -15,7 +15,7 @@ pub(super) const AS_AT_HOME: Script = &[
     ("a: insert into orders values (2) returning id", "2"),
     ("a: insert into orders values (2)", "23505 duplicate key"),
     ("a: select missing", "42703 column"),
-    ("a: select current_setting('timezone')", "UTC"),
+    ("a: select extract(timezone from now())::int", "0"),
     // A rollback, with another connection's read.
     ("a: begin", ""),
     ("a: insert into orders values (3)", ""),
@@ -42,6 +42,9 @@ pub(super) const AS_AT_HOME: Script = &[
     ("a: insert into items values (9)", ""),
     ("a: commit", "23503"),
     ("a: select count(*) from items", "0"),
+    ("a: begin", ""),
+    ("a: insert into items values (1), (1)", "23505"),
+    ("a: rollback", ""),
     // The commit of a failed transaction, and one that only reads.
     ("a: begin", ""),
     ("a: delete from orders", ""),

@@ -40,12 +40,6 @@ impl DatabaseAttempt {
             )));
         }
 
-        if access == DatabaseAccess::Write && state.has_changed_settings {
-            let reason = "ctx.sql() has changed a setting of the job's transaction, which a driver's statement would reset: \
-                          send the SET through the driver";
-            return Err(StatementError::invalid(reason.to_owned()));
-        }
-
         let transaction = state.transaction_in(database);
         if let Some(error) = transaction
             .as_ref()

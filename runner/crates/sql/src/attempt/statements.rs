@@ -193,6 +193,15 @@ impl DatabaseAttempt {
             .dialect()
             .map_err(|outage| DatabaseAttemptVerdict::report_outage(database, &outage))?;
 
+        // A driver's commit resets settings, closes cursors and runs deferred triggers, whichever statement has made them.
+        let is_relayed = statement.relayed.is_some();
+        if access == DatabaseAccess::Write
+            && *state.are_writes_relayed.get_or_insert(is_relayed) != is_relayed
+        {
+            let reason = "with the grant \"write\", a job can't use both ctx.sql() and a driver: send all its statements one way";
+            return Err(StatementError::invalid(reason.to_owned()));
+        }
+
         if let Some(call) = statement.relayed {
             // Boxed, so that the future of other statements stays small.
             return Box::pin(self.relay(database, access, statement, call, limits, state)).await;
@@ -207,8 +216,6 @@ impl DatabaseAttempt {
         }
 
         state.statement_count += 1;
-        state.has_changed_settings |=
-            access == DatabaseAccess::Write && statement.may_change_settings(dialect);
 
         let (effect, bound) =
             check_and_bind(statement, dialect, access, state).map_err(StatementError::invalid)?;

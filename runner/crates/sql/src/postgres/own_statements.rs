@@ -81,8 +81,7 @@ const UNLOCK_AND_FIND_PREPARED: &str =
 pub(super) struct PostgresServerInfo {
     /// Whether the server's process has the id that the login reported. Behind a proxy, it has not.
     pub(super) has_login_process_id: bool,
-    /// The level of a transaction that names none.
-    pub(super) default_isolation: IsolationLevel,
+    pub(super) is_read_committed: bool,
     /// Whether the server can notice during a statement that the runner has crashed.
     pub(super) can_watch_client: bool,
     pub(super) is_standby: bool,
@@ -99,12 +98,7 @@ impl PostgresServerInfo {
 
         Self {
             has_login_process_id: row.contains(&SqlValue::Integer(login_process_id.into())),
-            default_isolation: match row.get(1) {
-                Some(SqlValue::Text(level)) => {
-                    IsolationLevel::parse_prefix(level).unwrap_or(IsolationLevel::Serializable)
-                }
-                _ => IsolationLevel::Serializable,
-            },
+            is_read_committed: row.contains(&SqlValue::Text("read committed".to_owned())),
             can_watch_client: is_true(2),
             is_standby: is_true(3),
             is_read_only: is_true(4),
@@ -216,15 +210,6 @@ impl PostgresConnection {
         ))
     }
 
-    /// The level of the transaction. Code for a handler's own driver relies on the server's default, so that is its least.
-    fn isolation(&self) -> IsolationLevel {
-        if self.is_begun_by_relay {
-            self.isolation.max(self.default_isolation)
-        } else {
-            self.isolation
-        }
-    }
-
     /// Begins a transaction. While that is open, also after an error, a pooler keeps to one server connection.
     pub(super) fn begin_steps(
         &mut self,
@@ -233,7 +218,7 @@ impl PostgresConnection {
         deadline: Monotonic,
     ) -> Vec<SqlPipelineStep<'static>> {
         let is_read_only = mode == TransactionAccessMode::ReadOnly;
-        let begin = match self.isolation() {
+        let begin = match self.isolation {
             IsolationLevel::RepeatableRead if is_read_only => {
                 "begin isolation level repeatable read read only"
             }
@@ -289,7 +274,7 @@ impl PostgresConnection {
             SqlValue::Bytes(receipt.key.to_vec()),
             SqlValue::Bytes(outcome.to_vec()),
         ];
-        let text = match self.isolation() {
+        let text = match self.isolation {
             IsolationLevel::Serializable => OUTCOME_WITHOUT_READ,
             _ => OUTCOME,
         };

@@ -33,12 +33,22 @@ pub(crate) const TRANSACTION_SAVEPOINT: Savepoint = Savepoint {
 };
 
 const READ_ONLY: &str = "set transaction read only";
-/// Runs deferred constraints and triggers, as a commit would. No statement returns to each constraint's own default, and
-/// deferring one only moves its error to the next commit.
+/// Runs deferred constraints and triggers, as a commit would. No statement returns them to their defaults afterwards.
 const RUN_DEFERRED: [&str; 2] = [
     "set constraints all immediate",
     "set constraints all deferred",
 ];
+/// So each transaction begins by naming those that are immediate by default.
+const RESTORE_IMMEDIATE: &str = "do $$ declare names text := (\
+    select string_agg(format('%s.%I', connamespace::regnamespace, conname), ',') from pg_catalog.pg_constraint \
+    where condeferrable and not condeferred and has_schema_privilege(connamespace, 'usage') \
+    and not pg_is_other_temp_schema(connamespace)); \
+    begin if names is not null then execute 'set constraints ' || names || ' immediate'; end if; end $$";
+
+/// Code for a handler's own driver may rely on the server's default, which the runner's transactions ignore.
+pub(super) const OTHER_DEFAULT_ISOLATION: &str = "expected READ COMMITTED as the server's default isolation level, because \
+    a driver's transaction has that level unless it names another: name it in each transaction, and run ALTER ROLE ... SET \
+    default_transaction_isolation = 'read committed' for the runner's role";
 
 fn internal(text: &str) -> SqlPipelineStep<'_> {
     SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, text, &[])
@@ -68,8 +78,9 @@ impl PostgresConnection {
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
 
                 let statement = Statement::new(query.text);
-                let is_block = statement.starts_with(SqlDialect::Postgres, "do");
-                if has_settings || is_block || statement.may_change_settings(SqlDialect::Postgres) {
+                let may_set = statement.starts_with(SqlDialect::Postgres, "set reset do")
+                    || statement.has_word(SqlDialect::Postgres, "set_config");
+                if has_settings || may_set {
                     steps.extend(self.restore_settings_steps(query.limits.deadline));
                 }
             }
@@ -85,6 +96,7 @@ impl PostgresConnection {
             }
             RelayFrame::BeginsSavepoint(modes) => {
                 steps.push(internal(TRANSACTION_SAVEPOINT.begin));
+                steps.push(internal(RESTORE_IMMEDIATE));
                 steps.extend(settings);
                 if modes.is_read_only {
                     steps.push(internal(READ_ONLY));

@@ -49,7 +49,7 @@ impl IsolationLevel {
         }
     }
 
-    pub(crate) fn parse_prefix(words: &str) -> Option<Self> {
+    fn parse_prefix(words: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|level| words.starts_with(level.as_sql()))

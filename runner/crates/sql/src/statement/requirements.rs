@@ -157,15 +157,6 @@ impl<'a> Statement<'a> {
         Some(call[0].text)
     }
 
-    /// Whether its words show that it changes a setting of PostgreSQL, for the transaction or the session.
-    pub(crate) fn may_change_settings(&self, dialect: SqlDialect) -> bool {
-        if self.starts_with(dialect, "set reset") {
-            return !self.has_word(dialect, "transaction constraints");
-        }
-
-        self.has_word(dialect, "set_config")
-    }
-
     /// Whether later statements may find other tables, columns or functions after it.
     pub(crate) fn may_change_names(&self, dialect: SqlDialect) -> bool {
         if self.starts_with(dialect, "set") {

@@ -29,6 +29,15 @@ pub(super) fn refusal(
         _ if starts_with("set reset") && has_word(DEFAULT_MODE_WORDS) => {
             "choose the isolation level and READ ONLY when you begin each transaction"
         }
+        _ if starts_with("reset") && has_word("all") => {
+            "RESET ALL would reset the runner's settings too: reset each by its name"
+        }
+        _ if starts_with("set") && has_word("authorization") => {
+            "SET SESSION AUTHORIZATION is not supported: use SET ROLE"
+        }
+        _ if starts_with("declare") && has_word("hold") && !has_word("without") => {
+            "a cursor can't outlast its transaction: remove WITH HOLD"
+        }
         _ if access == DatabaseAccess::Write && has_word(UNLOCK_FUNCTIONS) => {
             "this would release the lock before the job's writes commit: use pg_advisory_xact_lock, which lasts until then"
         }
@@ -146,6 +155,13 @@ mod tests {
                 Some("can only read"),
             ),
             ("select set_config('a.b', $1, true)", Write, inside, None),
+            (
+                "declare c cursor with hold for select 1",
+                Write,
+                inside,
+                Some("WITH HOLD"),
+            ),
+            ("reset all", Write, Alone, Some("RESET ALL")),
             ("set search_path = a", Autocommit, Alone, None),
         ] {
             match (refusal(Statement::new(text), access, position), expected) {

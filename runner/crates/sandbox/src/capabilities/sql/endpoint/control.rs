@@ -111,10 +111,6 @@ pub(super) fn starts_with(text: &str, words: &str) -> bool {
     Statement::new(text).starts_with(DIALECT, words)
 }
 
-pub(super) fn is_reset_all(text: &str) -> bool {
-    starts_with(text, "reset") && Statement::new(text).has_word(DIALECT, "all")
-}
-
 /// Whether a statement changes a setting for the rest of its session.
 pub(super) fn is_session_setting(text: &str) -> bool {
     let mut words = tokens(DIALECT, text).filter(|token| token.text != ";");

@@ -7,7 +7,7 @@ use hourhand_sql::relay::{
 };
 use hourhand_sql::{DbError, ResultSet};
 
-use super::control::{Control, ModeChanges, is_reset_all, is_session_setting, starts_with};
+use super::control::{Control, ModeChanges, is_session_setting, starts_with};
 use super::replies::TransactionStatus;
 use super::{FEATURE_NOT_SUPPORTED, PROGRAM_LIMIT_EXCEEDED};
 
@@ -102,6 +102,7 @@ struct Transaction {
     modes: TransactionModes,
     /// The server begins it with its first statement, so that `SET TRANSACTION` can still choose its modes.
     has_statements: bool,
+    has_savepoints: bool,
     has_failed: bool,
     /// A rollback returns to these.
     settings_before: RelayedSettings,
@@ -231,13 +232,13 @@ impl Session {
             ));
         }
 
-        let has_new_settings = self
-            .transaction
-            .as_ref()
-            .is_some_and(|it| it.settings_before != self.settings);
-        if has_new_settings && starts_with(text, "rollback") {
-            let reason =
-                "a rollback to a savepoint can't undo this transaction's SET: use SET LOCAL";
+        if is_setting
+            && self
+                .transaction
+                .as_ref()
+                .is_some_and(|it| it.has_savepoints)
+        {
+            let reason = "a rollback to a savepoint couldn't undo this SET: use SET LOCAL";
             return Err(EndpointError::new(FEATURE_NOT_SUPPORTED, reason));
         }
 
@@ -247,10 +248,9 @@ impl Session {
         if let Some(transaction) = &mut self.transaction {
             // Only a rollback to a savepoint succeeds in a failed transaction.
             transaction.has_failed = false;
+            transaction.has_savepoints |= starts_with(text, "savepoint");
         }
-        if is_reset_all(text) {
-            self.settings.statements.clear();
-        } else if is_setting {
+        if is_setting {
             self.settings.statements.retain(|earlier| earlier != text);
             self.settings.statements.push(text.to_owned());
         }
@@ -278,6 +278,7 @@ impl Session {
         self.transaction.get_or_insert_with(|| Transaction {
             modes: changes.apply_to(TransactionModes::default()),
             has_statements: false,
+            has_savepoints: false,
             has_failed: false,
             settings_before: self.settings.clone(),
         });
@@ -293,8 +294,11 @@ impl Session {
             return self.roll_back(runner).await;
         }
 
-        if self.transaction.take().is_some_and(|it| it.has_statements) {
-            self.relay("COMMIT", RelayedAction::Commit, runner).await?;
+        if let Some(transaction) = self.transaction.take().filter(|it| it.has_statements)
+            && let Err(error) = self.relay("COMMIT", RelayedAction::Commit, runner).await
+        {
+            self.settings = transaction.settings_before;
+            return Err(error);
         }
         Ok("COMMIT")
     }

@@ -248,7 +248,6 @@ fn the_end_of_a_connection_rolls_its_transaction_back() {
 fn a_setting_lasts_for_its_connection_unless_it_is_rolled_back() {
     let mut client = Client::logged_in();
     for text in [
-        "set z = 1; reset all",
         "set a = 1",
         "set fail = 1",
         "begin; set b = 1; rollback",
@@ -261,7 +260,7 @@ fn a_setting_lasts_for_its_connection_unless_it_is_rolled_back() {
     assert_eq!(client.database.calls.last().unwrap().2, ["set a = 1"]);
     assert!(
         client
-            .send(&query("begin; savepoint s; set d = 1; rollback to s"))
+            .send(&query("begin; savepoint s; set d = 1"))
             .ends_with("E(0A000)Z(E)")
     );
 }
