@@ -98,7 +98,7 @@ const WASI: &[(&str, usize, &str)] = &[
     (
         "sockets",
         52,
-        "no_run_gets_a_socket, no_run_looks_up_a_name",
+        "no_run_gets_a_udp_socket, no_run_connects_to_a_server, no_run_looks_up_a_name",
     ),
 ];
 
@@ -406,20 +406,57 @@ fn a_replay_writes_no_file() {
 }
 
 #[test]
-fn no_run_gets_a_socket() {
+fn no_run_gets_a_udp_socket() {
+    let guest = calling(vec![I::I32Const(0), I::I32Const(ANSWER)], 0);
+    let module = load(&guest.import(
+        "wasi:sockets/udp-create-socket@0.2.12",
+        "create-udp-socket",
+        &[ValType::I32; 2],
+        &[],
+    ));
+
+    let journal = Outside::new().check(&module, &job(""), &[]);
+    assert_eq!(journal.outputs.result.bytes(), [1][..]);
+}
+
+/// A TCP socket is a buffer, for the runner's own PostgreSQL endpoint.
+#[test]
+fn no_run_connects_to_a_server() {
     let outside = Outside::new();
-    for (interface, name) in [
-        ("wasi:sockets/tcp-create-socket@0.2.12", "create-tcp-socket"),
-        ("wasi:sockets/udp-create-socket@0.2.12", "create-udp-socket"),
-    ] {
-        let guest = calling(vec![I::I32Const(0), I::I32Const(ANSWER)], 0);
-        let module = load(&guest.import(interface, name, &[ValType::I32; 2], &[]));
-        assert_eq!(
-            outside.check(&module, &job(""), &[]).outputs.result.bytes(),
-            [1][..],
-            "{name}"
+    let socket = wasm_encoder::MemArg {
+        offset: 4,
+        align: 2,
+        memory_index: 0,
+    };
+    // IPv4, the port, the address, and the room for IPv6.
+    let address = [0, outside.web.port().into(), 127, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+
+    let mut arguments = vec![I::I32Const(0), I::I32Const(ANSWER), I::Call(1)];
+    arguments.extend([I::I32Const(ANSWER), I::I32Load(socket), I::Call(2)]);
+    arguments.extend(address.map(I::I32Const));
+    arguments.push(I::I32Const(ANSWER));
+    let guest = calling(arguments, 0)
+        .import(
+            "wasi:sockets/tcp@0.2.12",
+            "[method]tcp-socket.start-connect",
+            &[ValType::I32; 15],
+            &[],
+        )
+        .import(
+            "wasi:sockets/tcp-create-socket@0.2.12",
+            "create-tcp-socket",
+            &[ValType::I32; 2],
+            &[],
+        )
+        .import(
+            "wasi:sockets/instance-network@0.2.12",
+            "instance-network",
+            &[],
+            &[ValType::I32],
         );
-    }
+
+    let journal = outside.check(&load(&guest), &job(""), &[]);
+    assert_eq!(journal.outputs.result.bytes(), [1][..]);
 }
 
 #[test]
