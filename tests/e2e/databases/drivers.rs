@@ -165,6 +165,10 @@ fn each_grant_holds() {
     // Each of these would otherwise commit only a part of the job's writes.
     for (last_lines, expected) in [
         (
+            ["a: insert into items values (9)", "a: select 1"],
+            "the commit failed",
+        ),
+        (
             ["a: select generate_series(1, 10001)", "a: select 1"],
             "at most 10000 rows",
         ),

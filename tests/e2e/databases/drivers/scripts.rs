@@ -5,7 +5,7 @@ pub(super) type Script = &'static [(&'static str, &'static str)];
 pub(super) const SCHEMA: &str =
     "drop table if exists items, orders, other.orders; create schema if not exists other;
     create table orders (id bigint primary key, note text, visits int not null default 0);
-    create table items (order_id bigint references orders deferrable initially deferred, unique (order_id) deferrable);
+    create table items (order_id bigint references orders deferrable initially deferred);
     create table other.orders as select 'elsewhere' as note;
     insert into orders values (1, 'green tea');";
 
@@ -35,16 +35,8 @@ pub(super) const AS_AT_HOME: Script = &[
     ("b: rollback to s", ""),
     ("b: commit", ""),
     ("b: select max(id) from orders", "4"),
-    // Cursors end with their transaction, and deferred constraints are checked then.
+    // Cursors end with their transaction.
     ("b: simple begin; declare c cursor for select 1; commit", ""),
-    ("a: insert into items values (9)", "23503"),
-    ("a: begin", ""),
-    ("a: insert into items values (9)", ""),
-    ("a: commit", "23503"),
-    ("a: select count(*) from items", "0"),
-    ("a: begin", ""),
-    ("a: insert into items values (1), (1)", "23505"),
-    ("a: rollback", ""),
     // The commit of a failed transaction, and one that only reads.
     ("a: begin", ""),
     ("a: delete from orders", ""),

@@ -193,7 +193,7 @@ impl DatabaseAttempt {
             .dialect()
             .map_err(|outage| DatabaseAttemptVerdict::report_outage(database, &outage))?;
 
-        // A driver's commit resets settings, closes cursors and runs deferred triggers, whichever statement has made them.
+        // A driver's commit resets settings and closes cursors, whichever statement has made them.
         let is_relayed = statement.relayed.is_some();
         if access == DatabaseAccess::Write
             && *state.are_writes_relayed.get_or_insert(is_relayed) != is_relayed

@@ -33,22 +33,11 @@ pub(crate) const TRANSACTION_SAVEPOINT: Savepoint = Savepoint {
 };
 
 const READ_ONLY: &str = "set transaction read only";
-/// Runs deferred constraints and triggers, as a commit would. No statement returns them to their defaults afterwards.
-const RUN_DEFERRED: [&str; 2] = [
-    "set constraints all immediate",
-    "set constraints all deferred",
-];
-/// So each transaction begins by naming those that are immediate by default.
-const RESTORE_IMMEDIATE: &str = "do $$ declare names text := (\
-    select string_agg(format('%s.%I', connamespace::regnamespace, conname), ',') from pg_catalog.pg_constraint \
-    where condeferrable and not condeferred and has_schema_privilege(connamespace, 'usage') \
-    and not pg_is_other_temp_schema(connamespace)); \
-    begin if names is not null then execute 'set constraints ' || names || ' immediate'; end if; end $$";
 
 /// Code for a handler's own driver may rely on the server's default, which the runner's transactions ignore.
 pub(super) const OTHER_DEFAULT_ISOLATION: &str = "expected READ COMMITTED as the server's default isolation level, because \
-    a driver's transaction has that level unless it names another: name it in each transaction, and run ALTER ROLE ... SET \
-    default_transaction_isolation = 'read committed' for the runner's role";
+    a driver's transaction has that level unless it names another: name it in each transaction, run ALTER ROLE ... SET \
+    default_transaction_isolation = 'read committed' for the runner's role, and restart the runner";
 
 fn internal(text: &str) -> SqlPipelineStep<'_> {
     SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, text, &[])
@@ -74,7 +63,6 @@ impl PostgresConnection {
                 steps.push(internal(STATEMENT_SAVEPOINT.begin));
                 steps.extend(settings);
                 steps.push(statement);
-                steps.extend(RUN_DEFERRED.map(internal));
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
 
                 let statement = Statement::new(query.text);
@@ -96,7 +84,6 @@ impl PostgresConnection {
             }
             RelayFrame::BeginsSavepoint(modes) => {
                 steps.push(internal(TRANSACTION_SAVEPOINT.begin));
-                steps.push(internal(RESTORE_IMMEDIATE));
                 steps.extend(settings);
                 if modes.is_read_only {
                     steps.push(internal(READ_ONLY));
@@ -105,7 +92,6 @@ impl PostgresConnection {
             }
             RelayFrame::Continues => steps.push(statement),
             RelayFrame::EndsSavepoint => {
-                steps.extend(RUN_DEFERRED.map(internal));
                 // Cursors and the settings of `SET LOCAL` would outlast a savepoint.
                 steps.push(internal("close all"));
                 steps.push(internal(TRANSACTION_SAVEPOINT.release));

@@ -2,7 +2,7 @@
 
 use super::DIALECT;
 use crate::relay::{ONLY_READS_BESIDE_TRANSACTION, RelayedPosition};
-use crate::{DatabaseAccess, IsolationLevel, SqlToken, Statement, tokens};
+use crate::{DatabaseAccess, IsolationLevel, Statement, tokens};
 
 /// The settings that choose the modes of later transactions. The runner begins those itself.
 const DEFAULT_MODE_WORDS: &str =
@@ -32,10 +32,13 @@ pub(super) fn refusal(
         _ if starts_with("reset") && has_word("all") => {
             "RESET ALL would reset the runner's settings too: reset each by its name"
         }
-        _ if starts_with("set") && has_word("authorization") => {
+        _ if starts_with("set")
+            && (has_phrase(statement, "session", "authorization")
+                || has_word("session_authorization")) =>
+        {
             "SET SESSION AUTHORIZATION is not supported: use SET ROLE"
         }
-        _ if starts_with("declare") && has_word("hold") && !has_word("without") => {
+        _ if starts_with("declare") && has_phrase(statement, "with", "hold") => {
             "a cursor can't outlast its transaction: remove WITH HOLD"
         }
         _ if access == DatabaseAccess::Write && has_word(UNLOCK_FUNCTIONS) => {
@@ -70,13 +73,13 @@ pub(super) fn refusal(
 
 /// Whether a table would keep its rows for a later transaction. Without `IF NOT EXISTS`, that transaction fails instead.
 fn would_keep_rows(statement: Statement<'_>) -> bool {
-    let all: Vec<SqlToken<'_>> = tokens(DIALECT, statement.text).collect();
-    let has_phrase = |first, second| {
-        all.windows(2)
-            .any(|pair| pair[0].is_any_of(first) && pair[1].is_any_of(second))
-    };
+    has_phrase(statement, "commit", "delete")
+        || has_phrase(statement, "commit", "drop") && has_phrase(statement, "if", "not")
+}
 
-    has_phrase("commit", "delete") || has_phrase("commit", "drop") && has_phrase("if", "not")
+fn has_phrase(statement: Statement<'_>, first: &str, second: &str) -> bool {
+    let mut pairs = tokens(DIALECT, statement.text).zip(tokens(DIALECT, statement.text).skip(1));
+    pairs.any(|(one, next)| one.is_any_of(first) && next.is_any_of(second))
 }
 
 fn session_state_refusal(
@@ -160,6 +163,19 @@ mod tests {
                 Write,
                 inside,
                 Some("WITH HOLD"),
+            ),
+            (
+                "declare c cursor for select 1 where not hold",
+                Write,
+                inside,
+                None,
+            ),
+            ("set local request.authorization = 'x'", Write, inside, None),
+            (
+                "set session authorization a",
+                Write,
+                Alone,
+                Some("SET ROLE"),
             ),
             ("reset all", Write, Alone, Some("RESET ALL")),
             ("set search_path = a", Autocommit, Alone, None),
