@@ -162,6 +162,30 @@ fn each_grant_holds() {
         "outside",
     );
 
+    site.db.sql(
+        "create function nothing() returns trigger language plpgsql as 'begin return null; end';
+        create constraint trigger audit after insert on items initially deferred for each row execute function nothing();",
+    );
+    run_script(
+        &site,
+        &[
+            (
+                "a: simple begin; set local a.b = 1; update orders set visits = 0; commit",
+                "",
+            ),
+            ("a: simple begin; insert into items values (1); commit", ""),
+            (
+                "a: simple begin; set local a.b = 1; insert into items values (1)",
+                "",
+            ),
+            (
+                "a: commit",
+                "0A000 the job has written to a table with a deferred trigger",
+            ),
+            ("a: select count(*) from items", "1"),
+        ],
+    );
+
     // Each of these would otherwise commit only a part of the job's writes.
     for (last_lines, expected) in [
         (

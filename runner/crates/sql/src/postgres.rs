@@ -70,6 +70,8 @@ struct PostgresConnection {
     is_outside_utc: bool,
     /// Whether `RESET` can make a read-only transaction writable.
     can_reset_read_only: bool,
+    /// Whether the open transaction of the handler's own driver has settings of its own.
+    has_relayed_settings: bool,
     /// Whether the reset waits for the rollback, also between transactions.
     is_in_session: bool,
     /// From the beginning of a transaction until the session has been reset.
@@ -146,6 +148,7 @@ pub(crate) async fn connect(
         time_zone: time_zone_parameter(settings),
         is_outside_utc,
         can_reset_read_only: probe.can_reset_read_only,
+        has_relayed_settings: false,
         is_in_session: false,
         application_name: SqlValue::Text(login::application_name(server).to_owned()),
         needs_reset: false,

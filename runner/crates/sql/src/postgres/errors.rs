@@ -68,7 +68,10 @@ impl PostgresConnection {
             (DIVISION_BY_ZERO, SqlPipelineStepRole::Outcome) => {
                 SqlDriverError::Invalid("a statement has deleted the job's receipt".to_owned())
             }
-
+            (DIVISION_BY_ZERO, SqlPipelineStepRole::DeferredTriggerCheck) => SqlDriverError::Invalid(
+                "the job has written to a table with a deferred trigger, which would run when the job commits, without this \
+                 connection's SET: remove the SET, or grant \"autocommit\" and try it with `hourhand dev`".to_owned(),
+            ),
             (DIVISION_BY_ZERO, SqlPipelineStepRole::ReadOnlyCheck) => SqlDriverError::Invalid(
                 "a read-only transaction has written, or taken a transaction id, and is rolled back: grant \"write\"".to_owned(),
             ),

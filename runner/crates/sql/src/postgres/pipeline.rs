@@ -44,6 +44,8 @@ pub(super) enum SqlPipelineStepRole {
     Outcome,
     /// Fails if a read-only transaction has written.
     ReadOnlyCheck,
+    /// Fails if a deferred trigger would run without the settings of the handler's own driver.
+    DeferredTriggerCheck,
     Commit,
     /// Cleans the session. Returns true if a handler has left a prepared statement.
     Reset,

@@ -34,6 +34,12 @@ pub(crate) const TRANSACTION_SAVEPOINT: Savepoint = Savepoint {
 
 const READ_ONLY: &str = "set transaction read only";
 
+/// Divides by zero if the attempt has written to a table with a deferred trigger. That would run when the attempt commits,
+/// with another role and search path than the handler has set.
+const NO_DEFERRED_TRIGGER: &str = "select 1 / (not exists (select from pg_catalog.pg_trigger \
+    where tginitdeferred and not tgisinternal and tgrelid in \
+    (select relation from pg_catalog.pg_locks where pid = pg_backend_pid() and mode = 'RowExclusiveLock')))::int";
+
 /// Code for a handler's own driver may rely on the server's default, which the runner's transactions ignore.
 pub(super) const OTHER_DEFAULT_ISOLATION: &str = "expected READ COMMITTED as the server's default isolation level, because \
     a driver's transaction has that level unless it names another: name it in each transaction, run ALTER ROLE ... SET \
@@ -41,6 +47,23 @@ pub(super) const OTHER_DEFAULT_ISOLATION: &str = "expected READ COMMITTED as the
 
 fn internal(text: &str) -> SqlPipelineStep<'_> {
     SqlPipelineStep::unnamed(SqlPipelineStepRole::Internal, text, &[])
+}
+
+fn deferred_trigger_check() -> SqlPipelineStep<'static> {
+    SqlPipelineStep::unnamed(
+        SqlPipelineStepRole::DeferredTriggerCheck,
+        NO_DEFERRED_TRIGGER,
+        &[],
+    )
+}
+
+/// Whether the words of a statement show that it changes a setting.
+fn changes_setting(text: &str) -> bool {
+    let statement = Statement::new(text);
+    let is_set = statement.starts_with(SqlDialect::Postgres, "set reset")
+        && !statement.has_word(SqlDialect::Postgres, "transaction constraints");
+
+    is_set || statement.has_word(SqlDialect::Postgres, "set_config")
 }
 
 impl PostgresConnection {
@@ -51,6 +74,8 @@ impl PostgresConnection {
     ) -> Vec<SqlPipelineStep<'a>> {
         let settings = self.settings_steps(relayed.call.settings);
         let has_settings = !settings.is_empty();
+        let has_own_settings =
+            !relayed.call.settings.statements.is_empty() || changes_setting(query.text);
         let statement = SqlPipelineStep::relayed(query.text, relayed);
         let mut steps = Vec::new();
 
@@ -63,12 +88,13 @@ impl PostgresConnection {
                 steps.push(internal(STATEMENT_SAVEPOINT.begin));
                 steps.extend(settings);
                 steps.push(statement);
+                if has_own_settings {
+                    steps.push(deferred_trigger_check());
+                }
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
 
-                let statement = Statement::new(query.text);
-                let may_set = statement.starts_with(SqlDialect::Postgres, "set reset do")
-                    || statement.has_word(SqlDialect::Postgres, "set_config");
-                if has_settings || may_set {
+                let is_block = Statement::new(query.text).starts_with(SqlDialect::Postgres, "do");
+                if has_settings || has_own_settings || is_block {
                     steps.extend(self.restore_settings_steps(query.limits.deadline));
                 }
             }
@@ -83,6 +109,7 @@ impl PostgresConnection {
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
             }
             RelayFrame::BeginsSavepoint(modes) => {
+                self.has_relayed_settings = has_own_settings;
                 steps.push(internal(TRANSACTION_SAVEPOINT.begin));
                 steps.extend(settings);
                 if modes.is_read_only {
@@ -90,8 +117,14 @@ impl PostgresConnection {
                 }
                 steps.push(statement);
             }
-            RelayFrame::Continues => steps.push(statement),
+            RelayFrame::Continues => {
+                self.has_relayed_settings |= has_own_settings;
+                steps.push(statement);
+            }
             RelayFrame::EndsSavepoint => {
+                if self.has_relayed_settings {
+                    steps.push(deferred_trigger_check());
+                }
                 // Cursors and the settings of `SET LOCAL` would outlast a savepoint.
                 steps.push(internal("close all"));
                 steps.push(internal(TRANSACTION_SAVEPOINT.release));

@@ -34,7 +34,7 @@ pub(super) fn refusal(
         }
         _ if starts_with("set")
             && (has_phrase(statement, "session", "authorization")
-                || has_word("session_authorization")) =>
+                || has_word("session_authorization \"session_authorization\"")) =>
         {
             "SET SESSION AUTHORIZATION is not supported: use SET ROLE"
         }
@@ -170,7 +170,7 @@ mod tests {
                 inside,
                 None,
             ),
-            ("set local request.authorization = 'x'", Write, inside, None),
+            ("set local role = 'x'", Write, inside, None),
             (
                 "set session authorization a",
                 Write,
