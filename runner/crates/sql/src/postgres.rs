@@ -70,7 +70,7 @@ struct PostgresConnection {
     is_outside_utc: bool,
     /// Whether `RESET` can make a read-only transaction writable.
     can_reset_read_only: bool,
-    /// Whether the open transaction of the handler's own driver has settings of its own.
+    /// Whether the open transaction of the handler's own driver has settings that a trigger must see.
     has_relayed_settings: bool,
     /// Whether the reset waits for the rollback, also between transactions.
     is_in_session: bool,

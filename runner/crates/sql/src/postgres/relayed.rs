@@ -9,7 +9,7 @@ use super::own_statements::PostgresSettingScope;
 use super::pipeline::{SqlPipelineStep, SqlPipelineStepRole};
 use crate::driver::DriverQuery;
 use crate::relay::{RelayFrame, RelayedQuery, RelayedSettings};
-use crate::{SqlDialect, Statement};
+use crate::{SqlDialect, Statement, tokens};
 
 /// The statements for one of the runner's savepoints.
 pub(crate) struct Savepoint {
@@ -40,6 +40,8 @@ const NO_DEFERRED_TRIGGER: &str = "select 1 / (not exists (select from pg_catalo
     where tginitdeferred and not tgisinternal and tgrelid in \
     (select relation from pg_catalog.pg_locks where pid = pg_backend_pid() and mode = 'RowExclusiveLock')))::int";
 
+const SETTINGS_WITHOUT_EFFECT_ON_TRIGGERS: &str = "application_name constraints idle_in_transaction_session_timeout lock_timeout statement_timeout transaction";
+
 /// Code for a handler's own driver may rely on the server's default, which the runner's transactions ignore.
 pub(super) const OTHER_DEFAULT_ISOLATION: &str = "expected READ COMMITTED as the server's default isolation level, because \
     a driver's transaction has that level unless it names another: name it in each transaction, run ALTER ROLE ... SET \
@@ -57,13 +59,22 @@ fn deferred_trigger_check() -> SqlPipelineStep<'static> {
     )
 }
 
-/// Whether the words of a statement show that it changes a setting.
-fn changes_setting(text: &str) -> bool {
+/// Whether the words of a statement show that it may change a setting.
+fn may_change_setting(text: &str) -> bool {
     let statement = Statement::new(text);
-    let is_set = statement.starts_with(SqlDialect::Postgres, "set reset")
-        && !statement.has_word(SqlDialect::Postgres, "transaction constraints");
+    statement.starts_with(SqlDialect::Postgres, "set reset do")
+        || statement.has_word(SqlDialect::Postgres, "set_config")
+}
 
-    is_set || statement.has_word(SqlDialect::Postgres, "set_config")
+/// The same, for a setting that can change what a trigger writes.
+fn may_change_triggers(text: &str) -> bool {
+    let mut words = tokens(SqlDialect::Postgres, text)
+        .filter(|word| !word.is_any_of("set reset local session"));
+    let is_harmless = words
+        .next()
+        .is_some_and(|name| name.is_any_of(SETTINGS_WITHOUT_EFFECT_ON_TRIGGERS));
+
+    may_change_setting(text) && !is_harmless
 }
 
 impl PostgresConnection {
@@ -74,8 +85,9 @@ impl PostgresConnection {
     ) -> Vec<SqlPipelineStep<'a>> {
         let settings = self.settings_steps(relayed.call.settings);
         let has_settings = !settings.is_empty();
-        let has_own_settings =
-            !relayed.call.settings.statements.is_empty() || changes_setting(query.text);
+        let mut kept_settings = relayed.call.settings.statements.iter();
+        let changes_triggers =
+            kept_settings.any(|text| may_change_triggers(text)) || may_change_triggers(query.text);
         let statement = SqlPipelineStep::relayed(query.text, relayed);
         let mut steps = Vec::new();
 
@@ -88,13 +100,12 @@ impl PostgresConnection {
                 steps.push(internal(STATEMENT_SAVEPOINT.begin));
                 steps.extend(settings);
                 steps.push(statement);
-                if has_own_settings {
+                if changes_triggers {
                     steps.push(deferred_trigger_check());
                 }
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
 
-                let is_block = Statement::new(query.text).starts_with(SqlDialect::Postgres, "do");
-                if has_settings || has_own_settings || is_block {
+                if has_settings || may_change_setting(query.text) {
                     steps.extend(self.restore_settings_steps(query.limits.deadline));
                 }
             }
@@ -109,7 +120,7 @@ impl PostgresConnection {
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
             }
             RelayFrame::BeginsSavepoint(modes) => {
-                self.has_relayed_settings = has_own_settings;
+                self.has_relayed_settings = changes_triggers;
                 steps.push(internal(TRANSACTION_SAVEPOINT.begin));
                 steps.extend(settings);
                 if modes.is_read_only {
@@ -118,7 +129,7 @@ impl PostgresConnection {
                 steps.push(statement);
             }
             RelayFrame::Continues => {
-                self.has_relayed_settings |= has_own_settings;
+                self.has_relayed_settings |= changes_triggers;
                 steps.push(statement);
             }
             RelayFrame::EndsSavepoint => {
@@ -157,5 +168,25 @@ impl PostgresConnection {
             ),
             self.identity_step(PostgresSettingScope::Transaction),
         ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_changes_no_trigger() {
+        for (text, expected) in [
+            ("SET LOCAL lock_timeout = 5", false),
+            ("reset statement_timeout", false),
+            ("update t set a = 1", false),
+            ("set local app.transaction = 1", true),
+            ("set role a", true),
+            ("do $$ begin set local role a; end $$", true),
+            ("select set_config('a.b', $1, true)", true),
+        ] {
+            assert_eq!(may_change_triggers(text), expected, "{text}");
+        }
     }
 }
