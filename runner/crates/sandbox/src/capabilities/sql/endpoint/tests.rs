@@ -78,7 +78,7 @@ fn query(text: &str) -> Vec<u8> {
     message("Q", format!("{text}\0"))
 }
 
-/// `Parse`, `Bind` with one parameter, and `Execute` for at most so many rows.
+/// `Parse`, `Bind` with one parameter, and `Execute` with the row limit `rows_max`. 0 means no limit.
 fn execution(text: &str, rows_max: u8) -> Vec<u8> {
     [
         message("P", format!("\0{text}\0\0\x01\0\0\x03\x7f")),
