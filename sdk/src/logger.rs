@@ -60,3 +60,20 @@ impl<'a> VisitSource<'a> for LogLineBuilder {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_lines_of_drivers_are_dropped() {
+        for (target, level, expected) in [
+            ("tokio_postgres::query", ::log::Level::Debug, false),
+            ("sqlx::query", ::log::Level::Warn, true),
+            ("sqlx_jobs", ::log::Level::Debug, true),
+        ] {
+            let metadata = Metadata::builder().target(target).level(level).build();
+            assert_eq!(JobLogger.enabled(&metadata), expected, "{target}");
+        }
+    }
+}

@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 use self::scripts::{AS_AT_HOME, REFUSED, SCHEMA, Script, VALUES};
 use super::site::Site;
 use crate::examples::ecosystem::{build_command, install, source, target_dir};
+use crate::handlers::canaries::with_candidates;
 use hourhand_harness::hourhand::{Hourhand, Runner};
+use hourhand_harness::inputs::versions::with_mark;
 use hourhand_harness::output::{check, text};
 use hourhand_harness::servers::database::DatabaseKind::{self, PgBouncer, Postgres};
 use hourhand_harness::servers::mock_http::{MockHttpServer, MockReply};
@@ -109,6 +111,34 @@ fn statements_mean_what_they_mean_at_home_or_fail_with_the_reason() {
             assert_eq!(site.db.rows(IDS), [["1 2 4 6"]], "{grant}");
             runner.stop();
         }
+    }
+}
+
+#[test]
+fn a_connection_sees_no_uncommitted_rows_of_another() {
+    const DIRTY_READ: &str = "0A000 this statement reads a table that the job has written to";
+
+    let site = site(Postgres);
+    site.db.sql("create function note_of(bigint) returns text language plpgsql as 'begin return (select note from orders where id = $1); end'");
+
+    for grant in ["write", "autocommit"] {
+        let mut runner = runner(&site, grant, "");
+        run_script(
+            &site,
+            &[
+                ("a: begin", ""),
+                ("a: select note from orders for update", "green tea"),
+                ("b: select note from orders", "green tea"),
+                ("a: update orders set note = 'coffee'", ""),
+                ("b: select note from orders", DIRTY_READ),
+                ("b: select note_of(1)", DIRTY_READ),
+                ("b: select note from other.orders", "elsewhere"),
+                ("a: select note from orders", "coffee"),
+                ("a: rollback", ""),
+                ("b: select note from orders", "green tea"),
+            ],
+        );
+        runner.stop();
     }
 }
 
@@ -221,6 +251,13 @@ fn each_grant_holds() {
         assert_error(&run(&site, "sqlx_connect", json!(url)), expected);
     }
     assert_eq!(result(&run(&site, "blocking_socket", json!(null))), "N");
+
+    let on_own_connections: Vec<String> =
+        (0..=128).map(|name| format!("{name}: simple ;")).collect();
+    assert_error(
+        &run(&site, "sqlx_script", json!(on_own_connections)),
+        "at most 128 connections",
+    );
     writer.stop();
 
     let mut reader = runner(&site, "read", "");
@@ -306,6 +343,32 @@ fn a_pool_works_beside_requests_and_its_replay_hides_what_the_manifest_names() {
             && !stored.contains("1991-01-02")
             && !stored.contains("green tea")
     );
+}
+
+#[test]
+fn a_shadow_compares_statements_and_writes_nothing() {
+    let site = site(Postgres);
+    let module = fs::read(site.here.handlers().join("sqlx_script.wasm")).unwrap();
+    fs::write(
+        site.here.handlers().join("sqlx_script.next.wasm"),
+        with_mark(module, "next", 0),
+    )
+    .unwrap();
+    site.here.ok(&["handler", "list"]);
+    let _runner = with_candidates(&site.here, runner(&site, "write", ""));
+    site.here
+        .ok(&["handler", "canary", "sqlx_visit", "--shadow"]);
+
+    let mut visits = 0;
+    let shadow = eventually("a shadow is compared", || {
+        visits += 1;
+        result(&run(&site, "sqlx_visit", json!([1, ""])));
+        let shadow = site.here.json(&["handler", "canary", "sqlx_visit"])["shadow"].take();
+        (shadow["compared"].as_u64() > Some(0)).then_some(shadow)
+    });
+
+    assert_eq!(shadow["different"], 0, "{shadow}");
+    assert_eq!(site.db.number("select visits from orders"), visits);
 }
 
 #[test]

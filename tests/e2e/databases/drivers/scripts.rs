@@ -19,14 +19,14 @@ pub(super) const AS_AT_HOME: Script = &[
     // A rollback, with another connection's read.
     ("a: begin", ""),
     ("a: insert into orders values (3)", ""),
-    ("b: select note from orders where id = 1", "green tea"),
+    ("b: select note from other.orders", "elsewhere"),
     ("b: select 1 / 0", "22012"),
     ("a: rollback", ""),
     // A savepoint, and a setting for the transaction.
     ("b: begin", ""),
     ("b: set local search_path = other", ""),
     ("b: select note from orders", "elsewhere"),
-    ("a: select note from orders where id = 1", "green tea"),
+    ("a: select current_schema()::text", "public"),
     ("b: declare c cursor for select 1", ""),
     ("b: insert into public.orders values (4)", ""),
     ("b: savepoint s", ""),

@@ -4,9 +4,13 @@ use std::fs;
 
 use crate::guests::guest;
 
-/// Another version of an example: its module with a custom section that holds `mark` and `padding` more bytes.
+/// Another version of an example.
 pub fn marked(name: &str, mark: &str, padding: usize) -> Vec<u8> {
-    let mut module = fs::read(guest(name)).expect("a module");
+    with_mark(fs::read(guest(name)).expect("a module"), mark, padding)
+}
+
+/// Adds a custom section that holds `mark` and `padding` more bytes.
+pub fn with_mark(mut module: Vec<u8>, mark: &str, padding: usize) -> Vec<u8> {
     let body = [&[4], b"mark".as_slice(), mark.as_bytes(), &vec![7; padding]].concat();
 
     // A custom section has the id 0, followed by its length in LEB128.

@@ -72,6 +72,10 @@ impl PostgresConnection {
                 "the job has written to a table with a deferred trigger, which would run when the job commits, without this \
                  connection's SET: remove the SET, or grant \"autocommit\" and try it with `hourhand dev`".to_owned(),
             ),
+            (DIVISION_BY_ZERO, SqlPipelineStepRole::DirtyReadCheck) => SqlDriverError::Invalid(
+                "this statement reads a table that the job has written to, and would see the uncommitted rows of another \
+                 connection's transaction: run it in that transaction, or before that begins".to_owned(),
+            ),
             (DIVISION_BY_ZERO, SqlPipelineStepRole::ReadOnlyCheck) => SqlDriverError::Invalid(
                 "a read-only transaction has written, or taken a transaction id, and is rolled back: grant \"write\"".to_owned(),
             ),

@@ -46,6 +46,8 @@ pub(super) enum SqlPipelineStepRole {
     ReadOnlyCheck,
     /// Fails if a deferred trigger would run without the settings of the handler's own driver.
     DeferredTriggerCheck,
+    /// Fails if one connection of that driver may have read the uncommitted rows of another.
+    DirtyReadCheck,
     Commit,
     /// Cleans the session. Returns true if a handler has left a prepared statement.
     Reset,

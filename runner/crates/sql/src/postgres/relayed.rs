@@ -34,11 +34,32 @@ pub(crate) const TRANSACTION_SAVEPOINT: Savepoint = Savepoint {
 
 const READ_ONLY: &str = "set transaction read only";
 
-/// Divides by zero if the attempt has written to a table with a deferred trigger. That would run when the attempt commits,
+/// Divides by zero if the attempt has written to a table with a deferrable trigger. That may run when the attempt commits,
 /// with another role and search path than the handler has set.
 const NO_DEFERRED_TRIGGER: &str = "select 1 / (not exists (select from pg_catalog.pg_trigger \
-    where tginitdeferred and not tgisinternal and tgrelid in \
+    where tgdeferrable and not tgisinternal and tgrelid in \
     (select relation from pg_catalog.pg_locks where pid = pg_backend_pid() and mode = 'RowExclusiveLock')))::int";
+
+/// How often the transaction has scanned the tables that it has written to. Views and functions count too.
+macro_rules! scans_of_written_tables {
+    () => {
+        "(select coalesce(sum(seq_scan + coalesce(idx_scan, 0)), 0)::text from pg_catalog.pg_stat_xact_user_tables \
+        where relid = any(array(select relation from pg_catalog.pg_locks \
+        where pid = pg_backend_pid() and mode in ('RowExclusiveLock', 'AccessExclusiveLock'))))"
+    };
+}
+
+/// These surround a read beside a transaction. The second divides by zero if the read may have seen uncommitted rows.
+const NOTE_SCANS: &str = concat!(
+    "select set_config('hourhand.scans', ",
+    scans_of_written_tables!(),
+    ", true)"
+);
+const NO_FURTHER_SCANS: &str = concat!(
+    "select 1 / (current_setting('hourhand.scans') = ",
+    scans_of_written_tables!(),
+    ")::int"
+);
 
 const SETTINGS_WITHOUT_EFFECT_ON_TRIGGERS: &str = "application_name constraints idle_in_transaction_session_timeout lock_timeout statement_timeout transaction";
 
@@ -115,7 +136,13 @@ impl PostgresConnection {
                 steps.extend(self.restore_settings_steps(query.limits.deadline));
                 steps.extend(settings);
                 steps.push(internal(READ_ONLY));
+                steps.push(internal(NOTE_SCANS));
                 steps.push(statement);
+                steps.push(SqlPipelineStep::unnamed(
+                    SqlPipelineStepRole::DirtyReadCheck,
+                    NO_FURTHER_SCANS,
+                    &[],
+                ));
                 steps.push(internal(STATEMENT_SAVEPOINT.roll_back));
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
             }

@@ -38,6 +38,12 @@ pub(super) fn refusal(
         {
             "SET SESSION AUTHORIZATION is not supported: use SET ROLE"
         }
+        // It would give the server's zone, and not the one of sqlx's login.
+        _ if has_word("timezone zone")
+            && (starts_with("reset") || starts_with("set") && has_word("default")) =>
+        {
+            "the time zone can't be reset: name it, as in SET TIME ZONE 'UTC'"
+        }
         _ if starts_with("declare") && has_phrase(statement, "with", "hold") => {
             "a cursor can't outlast its transaction: remove WITH HOLD"
         }
@@ -177,6 +183,9 @@ mod tests {
                 Alone,
                 Some("SET ROLE"),
             ),
+            ("reset timezone", Write, Alone, Some("name it")),
+            ("set time zone default", Write, Alone, Some("name it")),
+            ("set local time zone 'UTC'", Write, inside, None),
             ("reset all", Write, Alone, Some("RESET ALL")),
             ("set search_path = a", Autocommit, Alone, None),
         ] {

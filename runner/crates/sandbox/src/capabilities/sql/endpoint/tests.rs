@@ -266,6 +266,20 @@ fn a_setting_lasts_for_its_connection_unless_it_is_rolled_back() {
 }
 
 #[test]
+fn a_connection_keeps_at_most_100_settings() {
+    let mut client = Client::logged_in();
+    for number in 0..100 {
+        assert!(
+            !client
+                .send(&query(&format!("set a = {number}")))
+                .contains("E(")
+        );
+    }
+
+    assert_eq!(client.send(&query("set b = 1")), "E(54000)Z(I)");
+}
+
+#[test]
 fn a_message_over_the_limit_is_refused_by_its_length() {
     assert_eq!(Client::logged_in().send(b"Q\x01\0\0\x01"), "E(54000)");
 }
