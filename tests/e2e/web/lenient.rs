@@ -192,7 +192,10 @@ fn values_with_one_meaning_are_accepted_and_others_are_refused_with_their_cause(
     assert!(api.post("/v1/jobs", "").text.contains("got nothing"));
     assert!(api.get("/v1/jobs?state=stuck").text.contains("blocked"));
 
-    let utf16: Vec<u8> = r#"{"kind":"a"}"#.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = "\u{feff}{}"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
     for (headers, body, status, part) in [
         ("", &b"\xef\xbb\xbf[{\"kind\":\"a\"}]"[..], 200, "created"),
         (
@@ -205,7 +208,7 @@ fn values_with_one_meaning_are_accepted_and_others_are_refused_with_their_cause(
             ";charset=\"ISO-8859-1\"",
             b"{\"kind\":\"a\",\"id\":\"\xe9\"}",
             415,
-            "iso-8859-1",
+            "expected UTF-8",
         ),
         (
             "\r\nContent-Encoding: ISO-8859-1",
@@ -221,8 +224,8 @@ fn values_with_one_meaning_are_accepted_and_others_are_refused_with_their_cause(
         ),
         ("\r\nContent-Encoding: identity, Zstd", b"(", 415, "Zstd"),
         ("\r\nContent-Encoding: br", b"\x0b\x05", 415, "br"),
-        ("", b"\x1f\x8b\x08", 415, "gzip"),
-        ("; charset=utf-16", &utf16, 415, "UTF-16"),
+        ("", b"\x1f\x8b\x08", 415, "uncompressed"),
+        ("; charset=utf-16", &utf16, 415, "expected UTF-8"),
     ] {
         let answer = send_bytes(&api, headers, body);
         assert!(

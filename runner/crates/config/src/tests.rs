@@ -553,7 +553,7 @@ fn only_a_missing_default_file_is_skipped_without_an_error() {
         .expect_err("Latin-1")
         .to_string();
     assert!(
-        error.starts_with("hourhand.toml: cannot be read: line 2: expected UTF-8, got Windows"),
+        error.starts_with("hourhand.toml: cannot be read: line 2: expected UTF-8"),
         "{error}"
     );
 

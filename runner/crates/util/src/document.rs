@@ -11,7 +11,6 @@ use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 
 use crate::problems::{ValidationErrors, truncate_middle};
-use crate::text::paste_hint_at;
 use crate::units::{self, UnitParseError};
 
 mod nesting;
@@ -85,9 +84,8 @@ impl<'a> TomlDocument<'a> {
         // The error's `Display` quotes the line, which may contain a password.
         let offset = error.span().map_or(0, |span| span.start);
         let line = line_at(offset);
-        let hint = paste_hint_at(text, offset);
         Err(ValidationErrors::one(format!(
-            "{file_name}:{line}: not valid TOML: {}{hint}",
+            "{file_name}:{line}: not valid TOML: {}",
             error.message()
         )))
     }

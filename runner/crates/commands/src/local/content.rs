@@ -149,7 +149,7 @@ mod tests {
             read_text(file.path())
                 .expect_err("Latin-1")
                 .to_string()
-                .contains("got Windows-1252")
+                .contains("expected UTF-8")
         );
     }
 

@@ -328,7 +328,7 @@ mod tests {
         fs::write(&manifest, b"# f\xfcr Zo\xeb\n").unwrap();
         let problems = manifest_beside(&module).unwrap_err().to_string();
         assert!(
-            problems.starts_with("k.toml: line 1: expected UTF-8, got Windows-1252"),
+            problems.starts_with("k.toml: line 1: expected UTF-8, got other bytes"),
             "{problems}"
         );
     }

@@ -13,7 +13,7 @@ use std::time::UNIX_EPOCH;
 
 use hourhand_sandbox::HandlerFileFormat;
 use hourhand_util::private_dir;
-use hourhand_util::text::{self, Utf8TranscodingReader};
+use hourhand_util::text::{self, utf8_reader};
 
 use crate::directory::file_check;
 use crate::files::{module_path, read};
@@ -132,7 +132,7 @@ fn read_text_and_mtime(path: &Path) -> io::Result<(String, u64)> {
     let modified_ms = mtime_ms(&file.metadata()?)?;
 
     let mut text = String::new();
-    Utf8TranscodingReader::new(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
+    utf8_reader(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
     Ok((text, modified_ms))
 }
 

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use hourhand_sql::{
     DatabaseAccess, DatabaseGrant, IsolationLevel, SqlDialect, SqlToken, Statement,
 };
-use hourhand_util::text;
+use hourhand_util::text::{self, TextEncodingError};
 
 use self::split::{
     SqlStatementSplitter, SqlSyntaxError, first_parameter_in, is_parameter, refused,
@@ -371,14 +371,10 @@ fn decode_text(bytes: &[u8]) -> Result<String, ModuleLoadError> {
         );
     }
 
-    let text =
-        text::decode_text(bytes).map_err(|error| ModuleLoadError::Refused(error.to_string()))?;
-    if text.contains('\0') {
-        // A file that was extended first and is still being filled contains zeros.
-        return Err(ModuleLoadError::Incomplete(
-            "the file has zero bytes in it: is it still being copied?".into(),
-        ));
-    }
+    let text = text::decode_text(bytes).map_err(|error| match error {
+        TextEncodingError::ZeroBytes => ModuleLoadError::Incomplete(error.to_string()),
+        TextEncodingError::Invalid(_) => ModuleLoadError::Refused(error.to_string()),
+    })?;
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
@@ -459,7 +455,7 @@ fn check_start(dialect: SqlDialect, sql: &str, first: &SqlToken<'_>) -> Result<(
         word if word.starts_with(char::is_alphanumeric) || word == "(" || first.is_comment_delimiter() => return Ok(()),
         _ => {
             let start: String = first.text.chars().take(1).collect();
-            format!("expected a statement such as UPDATE, got {start:?}{}", text::paste_hint(&start))
+            format!("expected a statement such as UPDATE, got {start:?}")
         }
     };
     refused(first, message)

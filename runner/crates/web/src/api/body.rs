@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use hourhand_util::text::not_utf8_message;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;
@@ -39,32 +38,20 @@ const COMPRESSIONS: [&str; 7] = [
 /// plain ASCII, so the bytes decide.
 ///
 /// # Errors
-/// As for [`read_body`], and when the bytes show another encoding that the request names.
+/// As for [`read_body`], and when the bytes are not UTF-8.
 pub(super) async fn read_json(
     api: &ApiState,
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<(Bytes, OwnedSemaphorePermit), ApiError> {
     let (bytes, memory) = read_body(api, headers, body, "application/json").await?;
-    let charset = header_text(headers, CONTENT_TYPE)
-        .to_ascii_lowercase()
-        .split_once("charset=")
-        .map(|(_, name)| name.replace('"', ""));
-
-    let detail = match (&bytes[..], charset) {
-        // The byte order mark of UTF-8.
-        ([0xef, 0xbb, 0xbf, ..], _) => return Ok((bytes.slice(3..), memory)),
-        // The magic number of gzip.
-        ([0x1f, 0x8b, ..], _) => not_utf8_message(&bytes),
-        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..], _) => {
-            "expected UTF-8, got UTF-16: send the body in UTF-8".to_owned()
-        }
-        (_, Some(name)) if !name.starts_with("utf-8") && std::str::from_utf8(&bytes).is_err() => {
-            format!("expected UTF-8, got the charset {name}: send the body in UTF-8")
-        }
-        _ => return Ok((bytes, memory)),
+    let Ok(text) = str::from_utf8(&bytes) else {
+        let detail = "expected UTF-8, got other bytes: send the body in UTF-8, uncompressed";
+        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     };
-    Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
+
+    let json = text.trim_start_matches('\u{feff}');
+    Ok((bytes.slice_ref(json.as_bytes()), memory))
 }
 
 /// Checks that a request to a route without a body has none. It could hold a filter, without which

@@ -9,7 +9,7 @@ use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::NewJob;
 use hourhand_input::job_in;
 use hourhand_store::batch::StoreCallSize;
-use hourhand_util::text::{not_utf8_message, paste_hint};
+use hourhand_util::text::NOT_UTF8;
 use serde::de::IgnoredAny;
 
 use super::splitter::JobTextSplitter;
@@ -111,16 +111,12 @@ impl NdjsonJobParser {
         job_in::parse(text, self.now_ms, &self.source).map_err(|error| {
             let message = error.to_string();
             let Ok(text) = std::str::from_utf8(text) else {
-                return self.invalid_job_error(splitter, 1, &not_utf8_message(text));
+                return self.invalid_job_error(splitter, 1, NOT_UTF8);
             };
             // The message has the column of a syntax error, but not its line: parse again to find the line.
             match serde_json::from_str::<IgnoredAny>(text) {
                 Ok(_) => self.invalid_job_error(splitter, 1, &message),
-                Err(error) => self.invalid_job_error(
-                    splitter,
-                    error.line() as u64,
-                    &format!("{message}{}", paste_hint(text)),
-                ),
+                Err(error) => self.invalid_job_error(splitter, error.line() as u64, &message),
             }
         })
     }
@@ -280,7 +276,7 @@ mod tests {
             format!("{one}\n{two}\r\n{three}"),
             format!("{one}\n{}{three}\n", line(2, 2)),
             format!("[{one},{two},{three}]"),
-            format!(" \n[\n{one}\n,\n{two}, {three}\n]\n\n"),
+            format!("\r\n\r\n [\n{one}\n,\n{two}, {three}\n]\n\n"),
             format!("[{}]", compact.join(",")),
             // A trailing comma, as left by deleting the last job.
             format!("[{},]", compact.join(",\n")),
@@ -358,7 +354,7 @@ mod tests {
                 format!("[{good}]\n{good}"),
                 "expected one array, got more after its ]",
             ),
-            ("```json\n".to_owned(), "at column 1: delete the code fence"),
+            ("```json\n".to_owned(), "at column 1"),
             ("[1, 2]".to_owned(), "f, line 1: expected one JSON object"),
             (
                 format!("[{{\"kind\":\"k,\"id\":\"0\"}}{}]", ",{}".repeat(2 << 20)),
@@ -377,7 +373,7 @@ mod tests {
         assert!(
             error
                 .message
-                .starts_with("f, line 2: expected UTF-8, got Windows-1252"),
+                .starts_with("f, line 2: expected UTF-8, got other bytes"),
             "{error}"
         );
     }
@@ -417,7 +413,7 @@ mod tests {
 
     #[test]
     fn a_line_without_end_is_not_kept_in_memory() {
-        let endless = io::repeat(b' ').take(64 << 20);
+        let endless = io::repeat(b'x').take(64 << 20);
         let error = read(&test_parser(false), endless).1.expect_err("too long");
         assert!(
             error
@@ -429,20 +425,10 @@ mod tests {
 
     #[test]
     fn an_eager_parser_flushes_its_chunk_before_it_blocks() {
-        /// Returns one piece per read, like a pipe with a slow writer.
-        struct ChunkedReader(Vec<Vec<u8>>);
-        impl Read for ChunkedReader {
-            fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-                let Some(piece) = (!self.0.is_empty()).then(|| self.0.remove(0)) else {
-                    return Ok(0);
-                };
-                buffer[..piece.len()].copy_from_slice(&piece);
-                Ok(piece.len())
-            }
-        }
         let all = line(1, 2) + &line(2, 2) + &line(3, 2);
         let (start, end) = all.as_bytes().split_at(all.len() - 10);
-        let pieces = || ChunkedReader(vec![start.to_vec(), end.to_vec()]);
+        // No read returns bytes of both, as from a pipe with a slow writer.
+        let pieces = || start.chain(end);
         assert_eq!(
             read(&test_parser(true), pieces()).0,
             [vec!["1", "2"], vec!["3"]]

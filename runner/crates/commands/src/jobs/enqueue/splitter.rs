@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::ops::RangeInclusive;
 
 use hourhand_input::fields::syntax_hint;
-use hourhand_util::text::Utf8TranscodingReader;
+use hourhand_util::text::{Utf8Reader, utf8_reader};
 use serde::de::IgnoredAny;
 
 /// Longest job, in bytes. A payload of 1 MiB fits in base64, with all other keys.
@@ -25,7 +25,7 @@ enum JobFileLayout {
 
 /// Reads the text of one job after the other.
 pub(super) struct JobTextSplitter<R> {
-    input: BufReader<Utf8TranscodingReader<R>>,
+    input: BufReader<Utf8Reader<R>>,
     /// Decided by the first character.
     layout: Option<JobFileLayout>,
     text: Vec<u8>,
@@ -40,7 +40,7 @@ pub(super) struct JobTextSplitter<R> {
 impl<R: Read> JobTextSplitter<R> {
     pub(super) fn new(input: R) -> Self {
         Self {
-            input: BufReader::with_capacity(BUFFER_BYTES, Utf8TranscodingReader::new(input)),
+            input: BufReader::with_capacity(BUFFER_BYTES, utf8_reader(input)),
             layout: None,
             text: Vec::new(),
             first_line: 1,
@@ -126,10 +126,10 @@ impl<R: Read> JobTextSplitter<R> {
     }
 
     fn detect_layout(&mut self) -> Result<JobFileLayout, String> {
+        self.skip_whitespace()?;
         let bytes = self.input.fill_buf().map_err(read_error_text)?;
-        let blank = bytes.len() - bytes.trim_ascii_start().len();
         // Lines of a log may begin with a bracket too.
-        let is_array = match bytes[blank..].split_first() {
+        let is_array = match bytes.split_first() {
             Some((b'[', rest)) => {
                 matches!(rest.trim_ascii_start().first(), None | Some(b'{' | b']'))
             }
@@ -142,8 +142,7 @@ impl<R: Read> JobTextSplitter<R> {
         };
 
         if layout == JobFileLayout::Array {
-            self.line_ends = line_ends(&bytes[..blank]);
-            self.input.consume(blank + 1);
+            self.input.consume(1);
         }
         self.layout = Some(layout);
         Ok(layout)

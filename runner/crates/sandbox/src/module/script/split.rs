@@ -1,7 +1,6 @@
 //! Splits a file into statements where the database's own client does, and finds the `:name`s in them.
 
 use hourhand_sql::{SqlDialect, SqlToken, tokens};
-use hourhand_util::text;
 
 /// No statement ends with one of these.
 const UNFINISHED: &str = "where and or not set from into in = < > ,";
@@ -225,10 +224,9 @@ impl<'a> SqlStatementSplitter<'a> {
             "#" if !is_postgres || previous.is_none() => {
                 refused(token, "# begins a comment only in MySQL: write -- instead")
             }
-            "‘" | "’" => refused(
-                token,
-                "write plain quotation marks (') instead of curly ones",
-            ),
+            "‘" | "’" | "“" | "”" | "„" => {
+                refused(token, "write plain quotation marks instead of curly ones")
+            }
             // Where no value is expected, `?` is an operator of PostgreSQL.
             text if text.starts_with('?') && (!is_postgres || expects_value()) => {
                 placeholder("a placeholder like ?")
@@ -242,23 +240,27 @@ impl<'a> SqlStatementSplitter<'a> {
             text if self.dialect == SqlDialect::Sqlite && text.starts_with(['@', '$']) => {
                 placeholder(text)
             }
-            _ => refuse_pasted_character(token),
+            _ => refuse_invisible_character(token),
         }
     }
 }
 
-/// Refuses a single character that comes from a word processor or a web page.
-fn refuse_pasted_character(token: &SqlToken<'_>) -> Result<(), SqlSyntaxError> {
-    let Ok(character) = token.text.parse::<char>() else {
-        return Ok(());
-    };
-    let hint = text::paste_hint(token.text);
-    if hint.is_empty() || is_word_char(character) {
-        return Ok(());
+/// Refuses a character such as a no-break space, which the database would take for a part of a name.
+fn refuse_invisible_character(token: &SqlToken<'_>) -> Result<(), SqlSyntaxError> {
+    match token.text.parse::<char>() {
+        Ok(character)
+            if character.is_whitespace() || matches!(character, '\u{200b}' | '\u{feff}') =>
+        {
+            let code_point = u32::from(character);
+            refused(
+                token,
+                format!(
+                    "expected SQL, got U+{code_point:04X}: replace this invisible character with a space"
+                ),
+            )
+        }
+        _ => Ok(()),
     }
-
-    let code_point = u32::from(character);
-    refused(token, format!("expected SQL, got U+{code_point:04X}{hint}"))
 }
 
 /// The `/*`, `$tag$` or quotation mark with which an unclosed token begins.

@@ -13,7 +13,6 @@ use hourhand_core::job::PAYLOAD_BYTES_MAX;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::FailureReason;
 use hourhand_core::words;
-use hourhand_util::text::paste_hint_at;
 use hourhand_util::units;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -110,12 +109,8 @@ impl HandlerTestCase {
     /// # Errors
     /// When the text is not a valid case.
     pub(super) fn parse(file: &Path, text: String) -> Result<Self, String> {
-        let mut fields: TestCaseFile = toml::from_str(&text).map_err(|error| {
-            let paste_hint = error
-                .span()
-                .map_or("", |span| paste_hint_at(&text, span.start));
-            format!("{}{paste_hint}", error.to_string().trim_end())
-        })?;
+        let mut fields: TestCaseFile =
+            toml::from_str(&text).map_err(|error| error.to_string().trim_end().to_owned())?;
         if let Some(expect) = &mut fields.expect {
             expect.validate_and_normalise()?;
         }
