@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use rustix::process::{Resource, getrlimit, setrlimit};
+
 const HOST_NAME_CHARS_MAX: usize = 64;
 
 /// Facts about the machine and the user, read once at start.
@@ -68,35 +70,16 @@ impl MachineInfo {
 ///
 /// # Errors
 /// When the system refuses.
-#[allow(
-    unsafe_code,
-    reason = "the standard library has no way to change limits"
-)]
 pub fn raise_open_file_limit() -> std::io::Result<()> {
-    let mut limits = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the pointer is to an rlimit of ours, which the call fills.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limits) } != 0 {
-        return Err(std::io::Error::last_os_error());
-    }
-
-    limits.rlim_cur = limits.rlim_max;
-    // SAFETY: the pointer is to an rlimit of ours, which the call reads.
-    match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limits) } {
-        0 => Ok(()),
-        _ => Err(std::io::Error::last_os_error()),
-    }
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    Ok(setrlimit(Resource::Nofile, limit)?)
 }
 
 fn read_host_name() -> String {
-    let read = |path: &str| std::fs::read_to_string(path).ok();
-    let name = read("/proc/sys/kernel/hostname")
-        .or_else(|| read("/etc/hostname"))
-        .unwrap_or_default();
-    let name: String = name
-        .trim()
+    let name: String = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
         .chars()
         .filter(|c| !c.is_control())
         .take(HOST_NAME_CHARS_MAX)

@@ -1,12 +1,12 @@
 //! Directories that only this user may write: for modules and compiled code.
 
-use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::fs::{Access, access};
 
 /// The mode bits that let the group or all users write.
 pub const OTHERS_WRITE: u32 = 0o022;
@@ -100,10 +100,7 @@ pub fn nearest_writable_dir(dir: &Path) -> io::Result<NearestExistingDir> {
     let existing = dir.ancestors().find(|above| above.exists()).unwrap_or(&dir);
 
     // With the dot, a file in place of a directory is an error too.
-    let name = CString::new(existing.join(".").as_os_str().as_bytes())?;
-    // SAFETY: the call only reads the name, which ends with a zero.
-    if unsafe { libc::access(name.as_ptr(), libc::W_OK | libc::X_OK) } != 0 {
-        let error = io::Error::last_os_error();
+    if let Err(error) = access(existing.join("."), Access::WRITE_OK | Access::EXEC_OK) {
         return Err(io::Error::new(
             error.kind(),
             format!("cannot write {}: {error}", existing.display()),
@@ -204,8 +201,7 @@ fn permission_denied(message: String) -> io::Error {
 
 /// The user id of this process.
 pub fn current_uid() -> u32 {
-    // SAFETY: geteuid has no preconditions and cannot fail.
-    unsafe { libc::geteuid() }
+    rustix::process::geteuid().as_raw()
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Detects network file systems, where events and file leases miss the writes of other machines.
 
-use std::ffi::CString;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// File systems that report no changes made by other machines, by their numbers in `statfs(2)` (`magic.h` of the
@@ -19,15 +17,7 @@ const NETWORK_FILE_SYSTEMS: [(i64, &str); 8] = [
 
 /// The name of the network file system that `path` is on, if it is on one.
 pub(crate) fn network_file_system(path: &Path) -> Option<&'static str> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    let mut stats = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: the path is a C string and the pointer is to a statfs of ours, which the call fills.
-    if unsafe { libc::statfs(path.as_ptr(), stats.as_mut_ptr()) } != 0 {
-        return None;
-    }
-
-    // SAFETY: the call has succeeded, so it has initialised the struct.
-    let magic = unsafe { stats.assume_init() }.f_type;
+    let magic = rustix::fs::statfs(path).ok()?.f_type;
     #[allow(
         clippy::useless_conversion,
         reason = "the field has another type on other systems"

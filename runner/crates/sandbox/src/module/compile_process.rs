@@ -15,6 +15,11 @@ use super::{cache, check, module_info};
 use crate::ModuleLoadError;
 use crate::limits::engine::{self, CodegenSettings, WasmInstancePoolingMode};
 
+use rustix::process::{
+    Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setpriority_process,
+    setrlimit,
+};
+
 /// The first argument of a compile process.
 pub const COMMAND: &str = "__compile";
 
@@ -152,10 +157,9 @@ pub(crate) fn thread_count() -> usize {
 /// The runner's threads keep the larger share, so that jobs start on time. A much smaller share would delay
 /// the hot reload that replaces a looping handler.
 pub(crate) fn lower_priority() {
-    const NICENESS: libc::c_int = 3;
-    // SAFETY: 0 means the calling thread (Linux counts niceness by thread); nothing is read or
-    // written. If it fails, the thread keeps its priority.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
+    const NICENESS: i32 = 3;
+    // Linux counts niceness by thread. If this fails, the thread keeps its priority.
+    let _ = setpriority_process(None, NICENESS);
 }
 
 /// Lowers the priority of this process, lets it die with the runner, and limits its resources.
@@ -167,10 +171,7 @@ fn limit_this_process(task: &CompileProcessArguments) -> io::Result<()> {
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
 
-    // SAFETY: prctl with these arguments reads and writes no memory.
-    if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    set_parent_process_death_signal(Some(Signal::KILL))?;
     if std::os::unix::process::parent_id() != task.parent_pid {
         // The runner was killed before this process set its parent-death signal.
         return Err(io::Error::other("the runner that started it is gone"));
@@ -180,33 +181,22 @@ fn limit_this_process(task: &CompileProcessArguments) -> io::Result<()> {
     let address_space_bytes = task
         .memory_bytes_max
         .saturating_add(EXTRA_ADDRESS_SPACE_BYTES);
-    lower_rlimit(libc::RLIMIT_DATA, task.memory_bytes_max)?;
-    lower_rlimit(libc::RLIMIT_AS, address_space_bytes)?;
-    lower_rlimit(libc::RLIMIT_CPU, cpu_time.as_secs())?;
-    lower_rlimit(libc::RLIMIT_CORE, 0)
+    lower_rlimit(Resource::Data, task.memory_bytes_max)?;
+    lower_rlimit(Resource::As, address_space_bytes)?;
+    lower_rlimit(Resource::Cpu, cpu_time.as_secs())?;
+    lower_rlimit(Resource::Core, 0)
 }
 
 /// Sets a limit, unless a lower one is set already.
-fn lower_rlimit(resource: libc::__rlimit_resource_t, max: u64) -> io::Result<()> {
-    let mut limits = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
+fn lower_rlimit(resource: Resource, max: u64) -> io::Result<()> {
+    let lower = |limit: Option<u64>| Some(limit.unwrap_or(max).min(max));
+    let old = getrlimit(resource);
+    let new = Rlimit {
+        current: lower(old.current),
+        maximum: lower(old.maximum),
     };
-    // SAFETY: the pointer is to an rlimit of ours, which the call fills.
-    if unsafe { libc::getrlimit(resource, &raw mut limits) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
 
-    let hard_limit = max.min(limits.rlim_max);
-    let limits = libc::rlimit {
-        rlim_cur: hard_limit.min(limits.rlim_cur),
-        rlim_max: hard_limit,
-    };
-    // SAFETY: the pointer is to an rlimit of ours, which the call reads.
-    if unsafe { libc::setrlimit(resource, &raw const limits) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
+    Ok(setrlimit(resource, new)?)
 }
 
 /// Encodes a refusal for stdout: a letter for the kind of error, then the text.

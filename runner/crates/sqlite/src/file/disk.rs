@@ -2,11 +2,10 @@
 //!
 //! Enqueues fail before the disk is full. They leave a reserve, so that existing jobs can still be claimed and settled (rule 7).
 
-use std::ffi::CString;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use hourhand_store::StoreError;
+use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 
 use super::files::file_size;
 use super::tx::Tx;
@@ -54,7 +53,7 @@ pub(crate) struct DiskSpace {
 
 /// The space on the disk of a file; `None` if `statvfs` fails.
 pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {
-    let stats = statvfs(path)?;
+    let stats = statvfs(path).ok()?;
     Some(DiskSpace {
         free_bytes: stats.f_bavail * stats.f_frsize,
         total_bytes: stats.f_blocks * stats.f_frsize,
@@ -63,17 +62,7 @@ pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {
 
 /// Whether the file system of a file is mounted read-only.
 pub(crate) fn is_read_only(path: &Path) -> bool {
-    statvfs(path).is_some_and(|stats| stats.f_flag & libc::ST_RDONLY != 0)
-}
-
-fn statvfs(path: &Path) -> Option<libc::statvfs> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: an all-zero statvfs is valid, and the call fills it; the path is a NUL-terminated string that we own.
-    let mut stats: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: as above.
-    let status = unsafe { libc::statvfs(path.as_ptr(), &raw mut stats) };
-
-    (status == 0).then_some(stats)
+    statvfs(path).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 /// How well SQLite works on a file system.
@@ -91,14 +80,7 @@ pub(crate) enum FileSystemKind {
 
 /// The file system of a file. An unknown one counts as local. `None` if `statfs` fails.
 pub(crate) fn file_system(path: &Path) -> Option<(String, FileSystemKind)> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: an all-zero statfs is valid, and the call fills it; the path is a NUL-terminated string that we own.
-    let mut stats: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: as above.
-    if unsafe { libc::statfs(path.as_ptr(), &raw mut stats) } != 0 {
-        return None;
-    }
-
+    let stats = statfs(path).ok()?;
     // Some systems return the number in 32 bits with a sign.
     Some(file_system_by_magic(i64::from(stats.f_type as u32)))
 }

@@ -121,8 +121,7 @@ fn permission_advice(path: &Path) -> String {
             .to_owned();
     }
 
-    // SAFETY: it has no preconditions.
-    let mut ownership = format!("it is user {}", unsafe { libc::geteuid() });
+    let mut ownership = format!("it is user {}", rustix::process::geteuid().as_raw());
     for (label, metadata) in [
         ("file", path.metadata()),
         ("directory", directory.metadata()),

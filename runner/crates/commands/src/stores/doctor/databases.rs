@@ -96,8 +96,7 @@ fn check_sqlite_file_sharing(settings: &DatabaseSettings) -> Option<DoctorFindin
     let dir = path.parent()?.metadata().ok()?;
 
     let group_writes = file.mode() & libc::S_IWGRP != 0;
-    // SAFETY: geteuid has no preconditions and cannot fail.
-    let own_uid = unsafe { libc::geteuid() };
+    let own_uid = hourhand_util::private_dir::current_uid();
     let is_other_user = own_uid != 0 && own_uid != file.uid();
     let is_shared = dir.mode() & libc::S_IWGRP != 0 && (group_writes || is_other_user);
     let is_safe = group_writes && dir.mode() & libc::S_ISGID != 0 && dir.gid() == file.gid();
