@@ -39,7 +39,6 @@ procedures! {
     upgrade::runners_on_one_redis_stop_for_an_upgrade_and_go_back_with_the_backup: ["Migrate Redis", "Go back to an earlier version"];
     upgrade::the_stores_of_the_releases_are_upgraded_and_go_back_with_the_backup: ["Back up", "Restore"];
     upgrade::the_package_replaces_a_manual_installation: ["From a manual installation to the package"];
-    upgrade::the_volume_of_an_early_image_gets_a_cache: ["Docker volumes of version 0.1"];
     upgrade::the_layout_of_redis_is_shown: ["Versions of the formats"];
 }
 

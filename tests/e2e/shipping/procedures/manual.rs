@@ -6,10 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::shipping::pages::blocks;
 
 /// The pages with procedures: each whole, or one of its sections.
-const PROCEDURES: [(&str, Option<&str>); 7] = [
+const PROCEDURES: [(&str, Option<&str>); 6] = [
     ("docs/operate/backup.md", None),
     ("docs/operate/upgrade.md", None),
-    ("docs/upgrade/from-0.1.md", None),
     ("docs/reference/store-copy.md", None),
     ("docs/reference/shards.md", Some("Back up shards")),
     (

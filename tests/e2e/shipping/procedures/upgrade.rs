@@ -1,4 +1,4 @@
-//! The procedures of docs/operate/upgrade.md, of the reference pages that it links to, and of docs/upgrade.
+//! The procedures of docs/operate/upgrade.md, and of the reference pages that it links to.
 
 use std::path::Path;
 
@@ -164,29 +164,6 @@ pub(super) fn the_package_replaces_a_manual_installation(manual: &Manual) {
     machine.follows("From a manual installation to the package");
     machine.assert_runs_package(NEWER);
     assert_eq!(contents(&store), before);
-    assert_each_runs_once(&store, &[&machine], &[]);
-}
-
-pub(super) fn the_volume_of_an_early_image_gets_a_cache(manual: &Manual) {
-    let machine = Machine::new(manual);
-    // The image has its cache in the volume, which the group could write in early images.
-    machine.write(
-        "/etc/hourhand/env",
-        &format!(
-            "HOURHAND_CACHE_DIR={}\n",
-            machine.path("/var/lib/hourhand/cache").display()
-        ),
-    );
-    let has_cache = || {
-        !machine
-            .read("/run/hourhand.log")
-            .contains("no cache for compiled code")
-    };
-    let store = serve_file(&machine);
-    fill(&store);
-    assert!(!has_cache());
-    machine.follows("Docker volumes of version 0.1");
-    assert!(has_cache());
     assert_each_runs_once(&store, &[&machine], &[]);
 }
 
