@@ -1,8 +1,8 @@
 //! Directories that only this user may write: for modules and compiled code.
 
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -160,25 +160,16 @@ pub fn write_atomically(
     bytes: &[u8],
     finish: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    // A random number, because runners in containers may share a process id. No other user can
-    // have planted a link under this name.
-    let number = getrandom::u64().map_err(io::Error::other)?;
-    let temporary = path.with_file_name(format!(
-        ".{}.{number:016x}.tmp",
-        name.trim_start_matches('.')
-    ));
+    let mut temporary = tempfile::Builder::new()
+        .prefix(".")
+        .suffix(".tmp")
+        .permissions(Permissions::from_mode(0o666))
+        .tempfile_in(path.parent().unwrap_or(path))?;
 
-    let mut file = File::create_new(&temporary)?;
-    let written = file
-        .write_all(bytes)
-        .and_then(|()| finish(&file))
-        .and_then(|()| fs::rename(&temporary, path));
-    if written.is_err() {
-        // If this fails too, the file stays until its directory is trimmed.
-        let _ = fs::remove_file(&temporary);
-    }
-    written
+    temporary.write_all(bytes)?;
+    finish(temporary.as_file())?;
+    temporary.persist(path)?;
+    Ok(())
 }
 
 /// Why another user could replace a directory below this one.

@@ -20,6 +20,7 @@ use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::checks::random_text;
 use hourhand_store::maintain::examination::{DiagnosticValue, DiagnosticValues};
 use hourhand_store::{Store, StoreError};
+use hourhand_util::private_dir::write_atomically;
 use tempfile::TempDir;
 
 use super::plan::{BenchmarkPlan, BenchmarkedHandler};
@@ -358,10 +359,8 @@ pub(super) fn install_handler(handler: &BenchmarkedHandler, dir: &Path) -> Resul
 
     for (content, extension) in files {
         let Some(content) = content else { continue };
-        let staged = dir.join(".staged");
         let target = dir.join(format!("{}.{extension}", handler.stem));
-        let written = fs::write(&staged, content).and_then(|()| fs::rename(&staged, &target));
-        written.map_err(|error| {
+        write_atomically(&target, content, |_| Ok(())).map_err(|error| {
             ActionError::failed(format!("cannot write {}: {error}", target.display()))
         })?;
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use hourhand_commands::local::load::ModuleAndManifestPaths;
 use hourhand_sandbox::HandlerFileFormat;
+use hourhand_util::private_dir::write_atomically;
 
 /// The file that a session locks in its directory.
 const SESSION_LOCK_FILE: &str = ".session";
@@ -172,13 +173,9 @@ fn copy_if_changed(source: &Path, target: &Path) -> io::Result<bool> {
         return Ok(false);
     }
 
-    let name = target.file_name().unwrap_or_default().to_string_lossy();
-    let staged = target.with_file_name(format!(".{name}.staged"));
-    fs::write(&staged, &bytes)?;
-
-    let file = File::options().write(true).open(&staged)?;
-    file.set_modified(file.metadata()?.modified()? - BACKDATE_BY)?;
-    fs::rename(&staged, target)?;
+    write_atomically(target, &bytes, |file| {
+        file.set_modified(file.metadata()?.modified()? - BACKDATE_BY)
+    })?;
     Ok(true)
 }
 

@@ -1,11 +1,12 @@
 //! Writes and reads the file with the token `local`.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use hourhand_util::private_dir;
+use tempfile::NamedTempFile;
 
 use super::record::SECRET_BYTES;
 use super::{LOCAL_TOKEN_NAME, TOKEN_PREFIX, random_secret};
@@ -47,25 +48,17 @@ impl LocalTokenFile {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         }
 
-        let staged_name = format!(".{LOCAL_FILE}.{}", random_secret()?);
-        let staged = self.0.with_file_name(staged_name);
-        // Other users can never read the file.
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&staged)?;
-        let text = format!("{TOKEN_PREFIX}{LOCAL_TOKEN_NAME}_{}\n", random_secret()?);
-        let written = file.write_all(text.as_bytes());
-        let owner_changed = self.give_to_directory_owner(&file);
+        // Other users can never read the file, because it is created with the mode 0600.
+        let mut staged = NamedTempFile::new_in(self.0.parent().unwrap_or(&self.0))?;
+        writeln!(
+            staged,
+            "{TOKEN_PREFIX}{LOCAL_TOKEN_NAME}_{}",
+            random_secret()?
+        )?;
+        self.give_to_directory_owner(staged.as_file())?;
 
-        let result = written
-            .and(owner_changed)
-            .and_then(|()| fs::rename(&staged, &self.0));
-        if result.is_err() {
-            let _ = fs::remove_file(&staged);
-        }
-        result
+        staged.persist(&self.0)?;
+        Ok(())
     }
 
     /// A power cut can leave the file empty, cut short, or with zeros.
