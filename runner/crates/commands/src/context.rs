@@ -161,20 +161,10 @@ pub fn store_flags(store: &StoreSettings) -> String {
         None => store.url.to_string(),
     };
 
-    let url = shell_quote(url);
+    let url = shlex::try_quote(&url).unwrap_or_default();
     match store.namespace.as_str() {
         NAMESPACE_DEFAULT => format!("--store {url}"),
         other => format!("--store {url} --namespace {other}"),
-    }
-}
-
-/// Quotes a word if a shell would split or expand it.
-fn shell_quote(word: String) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "/:._-+@,=%".contains(c);
-    if word.chars().all(is_plain) {
-        word
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 
@@ -190,21 +180,4 @@ pub(super) fn client_with_spool(
     let client = Client::new(Arc::clone(store));
     client.set_spool(settings.is_enabled.then(|| setup::build_spool(&settings)));
     Ok(client)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_store_is_quoted_where_a_shell_would_split_it() {
-        assert_eq!(
-            shell_quote("sqlite:///a/dev.db".to_owned()),
-            "sqlite:///a/dev.db"
-        );
-        assert_eq!(
-            shell_quote("sqlite:///ada's dir/dev.db".to_owned()),
-            r"'sqlite:///ada'\''s dir/dev.db'"
-        );
-    }
 }
