@@ -149,7 +149,7 @@ impl JournalRecorder {
             ..Self::new(
                 journal.module.clone(),
                 journal.job.clone(),
-                parse_seed(&seed),
+                const_hex::decode_to_array(&seed).unwrap_or_default(),
             )
         })
     }
@@ -298,13 +298,4 @@ fn describe_step(new: &AttemptedWorkflowStep) -> String {
         Some(ms) => format!("{step} of {ms} ms"),
         None => step.to_string(),
     }
-}
-
-/// Decodes a seed in hex digits. A missing or invalid byte is 0.
-fn parse_seed(hex: &str) -> [u8; 32] {
-    std::array::from_fn(|i| {
-        hex.get(2 * i..2 * i + 2)
-            .and_then(|digits| u8::from_str_radix(digits, 16).ok())
-            .unwrap_or(0)
-    })
 }
