@@ -37,7 +37,6 @@ mod modules;
 mod parts;
 mod plan;
 mod report;
-mod rng;
 mod workspace;
 
 /// The state of one run of the benchmark.

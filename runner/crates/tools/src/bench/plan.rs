@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use fastrand::Rng;
 use hourhand_admin::operate::exit::{ActionError, flag_error};
 use hourhand_commands::context::CommandContext;
 use hourhand_commands::input::payload;
@@ -10,7 +11,6 @@ use hourhand_commands::local::load::{LoadedHandlers, ModuleAndManifestPaths, che
 use hourhand_commands::no_op::NO_OP_MODULE;
 use hourhand_core::names::Name;
 
-use super::rng::SeededRng;
 use crate::SHORT_HASH_DIGITS;
 use crate::bench::args::{BenchArgs, BenchmarkPart};
 
@@ -109,7 +109,7 @@ impl BenchmarkPlan {
             BenchmarkedHandler::load(context, args.handler.as_deref(), args.kind.as_ref()).await?;
         let payloads = match &args.payload_file {
             Some(file) => vec![payload::read(None, Some(file))?],
-            None => generate_payloads(&mut SeededRng::new(seed), args.payload as usize),
+            None => generate_payloads(&mut Rng::with_seed(seed), args.payload as usize),
         };
 
         Ok(Self {
@@ -149,7 +149,7 @@ impl BenchmarkPlan {
             cost_rate: per_second,
             seed,
             handler: BenchmarkedHandler::built_in(NO_OP_MODULE.to_vec())?,
-            payloads: generate_payloads(&mut SeededRng::new(seed), payload as usize),
+            payloads: generate_payloads(&mut Rng::with_seed(seed), payload as usize),
             log_bytes: log as usize,
             journal_bytes: journal as usize,
         })
@@ -229,11 +229,11 @@ fn random_seed() -> Result<u64, ActionError> {
 }
 
 /// Generates JSON payloads of exactly `bytes` bytes each.
-fn generate_payloads(rng: &mut SeededRng, bytes: usize) -> Vec<Bytes> {
+fn generate_payloads(rng: &mut Rng, bytes: usize) -> Vec<Bytes> {
     let generate = |n: usize| {
         let mut text = format!(r#"{{"n":{n},"text":""#);
         while text.len() + 2 < bytes {
-            text.push(char::from(b'a' + rng.next_below(26) as u8));
+            text.push(rng.lowercase());
         }
         Bytes::from(text + "\"}")
     };
@@ -249,14 +249,14 @@ mod tests {
     #[test]
     fn payloads_are_json_of_the_size_that_was_asked_for_and_follow_from_the_seed() {
         for bytes in [32, 150, 1 << 20] {
-            let all = generate_payloads(&mut SeededRng::new(7), bytes);
+            let all = generate_payloads(&mut Rng::with_seed(7), bytes);
             for payload in &all {
                 assert_eq!(payload.len(), bytes);
                 let value: serde_json::Value = serde_json::from_slice(payload).expect("JSON");
                 assert!(value["n"].is_u64() && value["text"].is_string());
             }
-            assert_eq!(all, generate_payloads(&mut SeededRng::new(7), bytes));
-            assert_ne!(all, generate_payloads(&mut SeededRng::new(8), bytes));
+            assert_eq!(all, generate_payloads(&mut Rng::with_seed(7), bytes));
+            assert_ne!(all, generate_payloads(&mut Rng::with_seed(8), bytes));
         }
     }
 }

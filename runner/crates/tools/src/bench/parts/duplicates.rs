@@ -11,7 +11,6 @@ use crate::bench::completion::{AttemptTimingRecorder, MeasuredAttempt, wait_unti
 use crate::bench::figures::BenchmarkRoundFigures;
 use crate::bench::load::LoadGenerator;
 use crate::bench::plan::BenchmarkedHandler;
-use crate::bench::rng::SeededRng;
 use crate::bench::{BenchmarkRun, modules};
 
 /// Due times are spread at random over this many milliseconds, from the seed.
@@ -53,9 +52,9 @@ async fn measure_round(
         .start_runner(&scratch, handler, Some(recorder.clone()))
         .await?;
 
-    let mut rng = SeededRng::new(bench.plan.seed.wrapping_add(u64::from(round)));
+    let mut rng = fastrand::Rng::with_seed(bench.plan.seed.wrapping_add(u64::from(round)));
     let delays: Vec<DueTime> = (0..jobs)
-        .map(|_| DueTime::In(rng.next_below(SPREAD_MS)))
+        .map(|_| DueTime::In(rng.u64(..SPREAD_MS)))
         .collect();
     let load = LoadGenerator {
         kind: &handler.kind,
