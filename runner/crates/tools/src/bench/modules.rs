@@ -1,208 +1,144 @@
 //! Built-in handlers for the benchmark. They are plain WASI commands, so a measurement needs no build and no handler file.
 
+use wasm_encoder::{
+    BlockType, CodeSection, ConstExpr, CustomSection, DataSection, EntityType, ExportKind,
+    ExportSection, Function, FunctionSection, ImportSection, MemorySection, MemoryType, Module,
+    Section, TypeSection, ValType,
+};
+
 /// How long a [`sleeping_module`] sleeps, in milliseconds.
 pub(super) const SLEEP_MS: u64 = 3_000;
 /// The approximate size of the [`large_module`], in bytes.
 const LARGE_MODULE_BYTES: usize = 100_000;
+/// The address of a module's data.
+const DATA_ADDRESS: i32 = 16;
 
-/// Type codes of WebAssembly: `i32`, a block without a result, and a function.
-const I32: u8 = 0x7f;
-const NO_VALUE: u8 = 0x40;
-const FUNC: u8 = 0x60;
-
-// Opcodes.
-const UNREACHABLE: u8 = 0x00;
-const IF: u8 = 0x04;
-const END: u8 = 0x0b;
-const CALL: u8 = 0x10;
-const LOCAL_GET: u8 = 0x20;
-const LOCAL_SET: u8 = 0x21;
-const I32_CONST: u8 = 0x41;
-const I32_ADD: u8 = 0x6a;
-const I32_MUL: u8 = 0x6c;
-
-const CUSTOM_SECTION: u8 = 0;
-const TYPE_SECTION: u8 = 1;
-const IMPORT_SECTION: u8 = 2;
-const FUNCTION_SECTION: u8 = 3;
-const MEMORY_SECTION: u8 = 5;
-const EXPORT_SECTION: u8 = 7;
-const CODE_SECTION: u8 = 10;
-const DATA_SECTION: u8 = 11;
-
-// Kinds of imports and exports.
-const EXTERN_FUNCTION: u8 = 0;
-const EXTERN_MEMORY: u8 = 2;
-
-/// The module name of the imports.
-const WASI: &str = "wasi_snapshot_preview1";
-/// The type of `_start`: no parameters, no result. It is the first type in each module.
-const START_TYPE: &[u8] = &[FUNC, 0, 0];
-
-/// Bytes that are in a module's memory when it starts.
-struct WasmDataSegment<'a> {
-    address: u8,
-    bytes: &'a [u8],
-}
+/// The name of a WASI function, and its arguments.
+type WasiCall<'a> = (&'a str, &'a [i32]);
 
 /// A module that prints 16 random bytes, so that each run has a unique result.
 pub(super) fn nonce_module() -> Vec<u8> {
-    let types = [
-        START_TYPE,
-        &[FUNC, 2, I32, I32, 1, I32],
-        &[FUNC, 4, I32, I32, I32, I32, 1, I32],
-    ];
-    let imports = [
-        encode_wasi_import("random_get", 1),
-        encode_wasi_import("fd_write", 2),
+    // It points to the 16 random bytes, at address 32.
+    let iovec = [32, 0, 0, 0, 16, 0, 0, 0];
+    // The last writes that one iovec to stdout, and the written length to address 0.
+    let calls: [WasiCall<'_>; 2] = [
+        ("random_get", &[32, 16]),
+        ("fd_write", &[1, DATA_ADDRESS, 1, 0]),
     ];
 
-    // The random bytes go to address 16. Address 0 holds the iovec that points to them.
-    let iovec = WasmDataSegment {
-        address: 0,
-        bytes: &[16, 0, 0, 0, 16, 0, 0, 0],
-    };
-    let get_random_bytes = encode_checked_call(&[16, 16], 0);
-    // The arguments: stdout, that one iovec, and address 8 for the written length.
-    let write_to_stdout = encode_checked_call(&[1, 0, 1, 8], 1);
-
-    let body = [get_random_bytes, write_to_stdout].concat();
-    encode_module(&types, &imports, &[body], Some(iovec))
+    encode_module(&calls, &iovec, &[])
 }
 
 /// A module that sleeps for [`SLEEP_MS`].
 pub(super) fn sleeping_module() -> Vec<u8> {
-    let types = [START_TYPE, &[FUNC, 4, I32, I32, I32, I32, 1, I32]];
-    let imports = [encode_wasi_import("poll_oneoff", 1)];
+    // The middle of a subscription at address 0: the monotonic clock (id 1), and the timeout in nanoseconds.
+    let clock = [1, SLEEP_MS * 1_000_000].map(u64::to_le_bytes);
 
-    // A clock subscription at address 0: the monotonic clock (id 1), and the timeout in nanoseconds.
-    let mut clock = vec![1, 0, 0, 0, 0, 0, 0, 0];
-    clock.extend((SLEEP_MS * 1_000_000).to_le_bytes());
-    let data = WasmDataSegment {
-        address: 16,
-        bytes: &clock,
-    };
-
-    let poll_clock = encode_checked_call(&[0, 64, 1, 128], 0);
-    encode_module(&types, &imports, &[poll_clock], Some(data))
+    encode_module(
+        &[("poll_oneoff", &[0, 64, 1, 128])],
+        clock.as_flattened(),
+        &[],
+    )
 }
 
 /// A module of 100 kB that does nothing. It has as much code to compile as a real handler.
 pub(super) fn large_module() -> Vec<u8> {
-    // Filler in functions that are never called: `x = x * 3 + addend`, repeated.
-    let mut filler = Vec::new();
+    // `x = x * 3 + addend`, repeated.
+    let mut filler = Function::new([]);
     for addend in 0..12 {
-        filler.extend([LOCAL_GET, 0, I32_CONST, 3, I32_MUL]);
-        filler.extend([I32_CONST, addend, I32_ADD, LOCAL_SET, 0]);
+        filler.instructions().local_get(0).i32_const(3).i32_mul();
+        filler
+            .instructions()
+            .i32_const(addend)
+            .i32_add()
+            .local_set(0);
     }
+    filler.instructions().end();
 
-    let function_count = LARGE_MODULE_BYTES / (filler.len() + 4);
-    let mut bodies = vec![Vec::new()];
-    bodies.resize(function_count, filler);
-    encode_module(&[START_TYPE, &[FUNC, 1, I32, 0]], &[], &bodies, None)
+    let count = LARGE_MODULE_BYTES / filler.byte_len();
+    encode_module(&[], &[], &vec![filler; count])
 }
 
 /// Appends a custom section with `mark`. That changes the module's hash, but not its behaviour.
 pub(super) fn with_custom_section(module: &[u8], mark: &str) -> Vec<u8> {
-    let mut custom = encode_name("hourhand.bench");
-    custom.extend(mark.as_bytes());
-    [module, &encode_section(CUSTOM_SECTION, &custom)].concat()
+    let section = CustomSection {
+        name: "hourhand.bench".into(),
+        data: mark.as_bytes().into(),
+    };
+
+    let mut marked = module.to_vec();
+    section.append_to(&mut marked);
+    marked
 }
 
-/// Encodes a module with one page of memory. Its first function is `_start`; all others have the second type.
-fn encode_module(
-    types: &[&[u8]],
-    imports: &[Vec<u8>],
-    bodies: &[Vec<u8>],
-    data: Option<WasmDataSegment<'_>>,
-) -> Vec<u8> {
-    let types: Vec<Vec<u8>> = types.iter().map(|signature| signature.to_vec()).collect();
-    let type_indexes: Vec<Vec<u8>> = (0..bodies.len())
-        .map(|index| vec![u8::from(index > 0)])
-        .collect();
+/// A module whose `_start` makes these calls, and traps unless each returns 0. The `unused` functions take one `i32`.
+fn encode_module(calls: &[WasiCall<'_>], data: &[u8], unused: &[Function]) -> Vec<u8> {
+    const START_TYPE: u32 = 0;
+    const UNUSED_TYPE: u32 = 1;
+
+    let mut types = TypeSection::new();
+    types.ty().function([], []);
+    types.ty().function([ValType::I32], []);
+
+    let mut imports = ImportSection::new();
+    let mut start = Function::new([]);
+    for (name, arguments) in calls {
+        for argument in *arguments {
+            start.instructions().i32_const(*argument);
+        }
+        start.instructions().call(imports.len());
+        start
+            .instructions()
+            .if_(BlockType::Empty)
+            .unreachable()
+            .end();
+
+        imports.import(
+            "wasi_snapshot_preview1",
+            name,
+            EntityType::Function(types.len()),
+        );
+        types
+            .ty()
+            .function(vec![ValType::I32; arguments.len()], [ValType::I32]);
+    }
+    start.instructions().end();
+
+    let mut functions = FunctionSection::new();
+    let mut code = CodeSection::new();
+    functions.function(START_TYPE);
+    code.function(&start);
+    for function in unused {
+        functions.function(UNUSED_TYPE);
+        code.function(function);
+    }
+
+    let mut memories = MemorySection::new();
+    memories.memory(MemoryType {
+        minimum: 1,
+        maximum: None,
+        memory64: false,
+        shared: false,
+        page_size_log2: None,
+    });
+    let mut segments = DataSection::new();
+    segments.active(0, &ConstExpr::i32_const(DATA_ADDRESS), data.to_vec());
 
     // Imported functions have the first indexes.
-    let start_index = encode_leb128(imports.len());
-    let exports = [
-        [encode_name("memory"), vec![EXTERN_MEMORY, 0]].concat(),
-        [encode_name("_start"), vec![EXTERN_FUNCTION], start_index].concat(),
-    ];
+    let mut exports = ExportSection::new();
+    exports.export("memory", ExportKind::Memory, 0);
+    exports.export("_start", ExportKind::Func, imports.len());
 
-    let mut code = Vec::new();
-    for body in bodies {
-        // The 0 is the number of local variables.
-        let body = [&[0], &body[..], &[END]].concat();
-        code.push([encode_leb128(body.len()), body].concat());
-    }
-
-    let mut module = b"\0asm\x01\0\0\0".to_vec();
-    module.extend(encode_section(TYPE_SECTION, &encode_vector(&types)));
-    module.extend(encode_section(IMPORT_SECTION, &encode_vector(imports)));
-    module.extend(encode_section(
-        FUNCTION_SECTION,
-        &encode_vector(&type_indexes),
-    ));
-    module.extend(encode_section(MEMORY_SECTION, &[1, 0, 1]));
-    module.extend(encode_section(EXPORT_SECTION, &encode_vector(&exports)));
-    module.extend(encode_section(CODE_SECTION, &encode_vector(&code)));
-    if let Some(WasmDataSegment { address, bytes }) = data {
-        let length = encode_leb128(bytes.len());
-        let segment = [&[0, I32_CONST, address, END], &length[..], bytes].concat();
-        module.extend(encode_section(DATA_SECTION, &encode_vector(&[segment])));
-    }
+    let mut module = Module::new();
     module
-}
-
-fn encode_section(id: u8, content: &[u8]) -> Vec<u8> {
-    [&[id], &encode_leb128(content.len())[..], content].concat()
-}
-
-fn encode_vector(items: &[Vec<u8>]) -> Vec<u8> {
-    [encode_leb128(items.len()), items.concat()].concat()
-}
-
-fn encode_name(text: &str) -> Vec<u8> {
-    [encode_leb128(text.len()), text.as_bytes().to_vec()].concat()
-}
-
-fn encode_wasi_import(function: &str, type_index: u8) -> Vec<u8> {
-    [
-        encode_name(WASI),
-        encode_name(function),
-        vec![EXTERN_FUNCTION, type_index],
-    ]
-    .concat()
-}
-
-/// Code that calls `function` with constant arguments, and traps unless the call returns 0.
-fn encode_checked_call(arguments: &[u8], function: u8) -> Vec<u8> {
-    let mut code = Vec::new();
-    for argument in arguments {
-        // `i32.const` takes signed LEB128: a number of 64 or more needs two bytes.
-        code.push(I32_CONST);
-        if *argument < 64 {
-            code.push(*argument);
-        } else {
-            code.extend([argument & 0x7f | 0x80, argument >> 7]);
-        }
-    }
-
-    code.extend([CALL, function, IF, NO_VALUE, UNREACHABLE, END]);
-    code
-}
-
-/// Encodes a number as unsigned LEB128.
-fn encode_leb128(mut value: usize) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    loop {
-        let low = (value & 0x7f) as u8;
-        value >>= 7;
-        if value == 0 {
-            bytes.push(low);
-            return bytes;
-        }
-        bytes.push(low | 0x80);
-    }
+        .section(&types)
+        .section(&imports)
+        .section(&functions)
+        .section(&memories)
+        .section(&exports)
+        .section(&code)
+        .section(&segments);
+    module.finish()
 }
 
 #[cfg(test)]
