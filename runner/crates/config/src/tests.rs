@@ -589,14 +589,11 @@ fn an_invalid_store_url_is_rejected_with_the_expected_form() {
         ("localhost:6379", "got \"localhost:6379\""),
         (
             "redis://h:x",
-            "expected redis://host:port/db or rediss://host:port/db, got \"redis://h:x\": the port",
+            "expected redis://host:port/db or rediss://host:port/db, got \"redis://h:x\": check the host, the port",
         ),
         ("redis://h/abc", "the database"),
         ("redis://::1:6379", "in brackets"),
-        (
-            "redis://:a#b@h",
-            "got \"redis://***@h\": a # / ? @ or % in a user name",
-        ),
+        ("redis://:a#b@h", "got \"redis://***@h\": check"),
     ] {
         let text = resolve_runner(&[("store", url)], &[], "")
             .expect_err(url)

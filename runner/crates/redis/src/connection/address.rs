@@ -42,9 +42,7 @@ impl ServerUrl {
     /// # Errors
     /// The reason why the URL is invalid. The message quotes no part of the URL.
     pub(crate) fn parse(url: &str) -> Result<Self, &'static str> {
-        let info = url
-            .into_connection_info()
-            .map_err(|_| explain_invalid_url(url))?;
+        let info = url.into_connection_info().map_err(|_| INVALID_URL)?;
         let db = info.redis_settings().db();
         if !(0..=DATABASE_MAX).contains(&db) {
             return Err("the database after the / is not a number from 0 on");
@@ -99,6 +97,10 @@ fn without_scheme(url: &str) -> &str {
 pub(crate) const ESCAPING_HINT: &str =
     "a # / ? @ or % in a user name or password is written %23 %2F %3F %40 or %25";
 
+/// The library's own error gives no reason.
+const INVALID_URL: &str = "check the host, the port and the database. An IPv6 address stands in brackets, several hosts need \
+     redis+sentinel:// or redis+cluster://, and a # / ? @ or % in a user name or password is written %23 %2F %3F %40 or %25";
+
 const INSECURE_TLS_HINT: &str = "TLS without a check of the certificate (#insecure) is not supported: name a file with the server's authority in SSL_CERT_FILE";
 
 const SEVERAL_HOSTS_HINT: &str = "several hosts are those of sentinels or of a cluster: redis+sentinel://host:port,host:port/master-name or \
@@ -111,54 +113,6 @@ pub(crate) fn bracket_ipv6(host: &str) -> String {
     } else {
         host.to_owned()
     }
-}
-
-/// Explains why the client library rejected a URL. The library's own error gives no reason.
-fn explain_invalid_url(url: &str) -> &'static str {
-    let rest = without_scheme(url);
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    // The password contains an unescaped `/`, `?` or `#`.
-    if rest.contains('@') && !authority.contains('@') {
-        return ESCAPING_HINT;
-    }
-
-    let host = authority
-        .rsplit_once('@')
-        .map_or(authority, |(_, host)| host);
-    if host.contains(',') {
-        return SEVERAL_HOSTS_HINT;
-    }
-
-    let (name, port) = match host.rsplit_once(']') {
-        Some((name, port)) => (name, port.trim_start_matches(':')),
-        None => host.split_once(':').unwrap_or((host, "")),
-    };
-    if !host.starts_with('[') && port.contains(':') {
-        return "an IPv6 address stands in brackets, as in redis://[::1]:6379";
-    }
-    if name.is_empty() {
-        return "there is no host";
-    }
-    if !port.is_empty() && port.parse::<u16>().is_err() {
-        return "the port is not a number from 1 to 65535";
-    }
-    if matches!(name, "0.0.0.0" | "[::") {
-        return "0.0.0.0 and [::] are not the address of a server: name the machine";
-    }
-
-    let path = rest[authority.len()..]
-        .split(['?', '#'])
-        .next()
-        .unwrap_or_default();
-    let database = path.trim_matches('/');
-    if !database.is_empty() && database.parse::<i64>().is_err() {
-        return "the database after the / is not a number from 0 on";
-    }
-
-    if url.contains('#') {
-        return ESCAPING_HINT;
-    }
-    "expected redis://[user:password@]host[:port][/database]"
 }
 
 #[cfg(test)]
@@ -184,11 +138,17 @@ mod tests {
     #[test]
     fn invalid_server_url_names_the_mistake() {
         for (url, part) in [
-            ("redis://h:x", "the port"),
-            ("redis://h:99999", "the port"),
+            ("redis://h:x", "check the host, the port and the database"),
+            (
+                "redis://h:99999",
+                "check the host, the port and the database",
+            ),
             ("redis://h:0", "the port"),
-            ("redis://:S3cr3t@h:x", "the port"),
-            ("redis://h/abc", "the database"),
+            (
+                "redis://:S3cr3t@h:x",
+                "check the host, the port and the database",
+            ),
+            ("redis://h/abc", "check the host, the port and the database"),
             ("redis://h/-1", "the database"),
             ("redis://h/99999999999", "the database"),
             ("redis://:p#S3cr3t@h", "%23"),
@@ -197,9 +157,12 @@ mod tests {
             ("rediss://h#insecure", "SSL_CERT_FILE"),
             ("redis://::1:6379", "in brackets"),
             ("redis://fe80::1", "in brackets"),
-            ("redis://0.0.0.0", "name the machine"),
-            ("redis://:6379", "no host"),
-            ("redis:///1", "no host"),
+            (
+                "redis://0.0.0.0",
+                "check the host, the port and the database",
+            ),
+            ("redis://:6379", "check the host, the port and the database"),
+            ("redis:///1", "check the host, the port and the database"),
             ("redis://a,b/0", "redis+sentinel://"),
             ("redis://:S3cr3t@a:1,b:2/0", "redis+sentinel://"),
         ] {

@@ -119,8 +119,8 @@ mod tests {
     #[test]
     fn invalid_cluster_url_names_the_mistake_without_the_password() {
         for (url, part) in [
-            ("redis+cluster://", "no host"),
-            ("redis+cluster://a,,b", "no host"),
+            ("redis+cluster://", "the host"),
+            ("redis+cluster://a,,b", "the host"),
             ("redis+cluster://a:x,b", "the port"),
             ("redis+cluster://::1", "in brackets"),
             ("redis+cluster://a/1", "database 0 alone"),

@@ -185,14 +185,14 @@ mod tests {
     #[test]
     fn invalid_sentinel_url_names_the_mistake_without_the_password() {
         for (url, part) in [
-            ("redis+sentinel://", "no host"),
-            ("redis+sentinel:///m", "no host"),
-            ("redis+sentinel://a,,b/m", "no host"),
-            ("redis+sentinel://a,/m", "no host"),
+            ("redis+sentinel://", "the host"),
+            ("redis+sentinel:///m", "the host"),
+            ("redis+sentinel://a,,b/m", "the host"),
+            ("redis+sentinel://a,/m", "the host"),
             ("redis+sentinel://a:x/m", "the port"),
             ("redis+sentinel://a,b:99999/m", "the port"),
             ("redis+sentinel://::1/m", "in brackets"),
-            ("redis+sentinel://0.0.0.0/m", "name the machine"),
+            ("redis+sentinel://0.0.0.0/m", "the host"),
             ("redis+sentinel://a", "/master-name"),
             ("redis+sentinel://a/", "/master-name"),
             ("redis+sentinel://a//0", "/master-name"),
