@@ -202,8 +202,8 @@ impl Enqueue {
         self
     }
 
-    /// Limits the wall time of an attempt, 1 ms to 24 h. If the handler's timeout is shorter, that
-    /// one applies.
+    /// Sets the timeout of an attempt, 1 ms to 24 h. If the handler's timeout is shorter, that one
+    /// applies. Waits for a core, memory or a database connection don't count.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.job.timeout = Some(timeout);
         self

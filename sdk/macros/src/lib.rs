@@ -30,7 +30,7 @@ use proc_macro::TokenStream;
 /// | `kind` | which jobs it serves: 1 to 128 characters of `A-Z a-z 0-9 _ . -` | the function's name |
 /// | `alias` | the old name of a renamed kind. A typed handler has that of its job | none |
 /// | `typed` | without a value. The compiler checks that the payload is a `hourhand_jobs::Job` of this kind | off |
-/// | `timeout` | wall time of an attempt, `"1ms"` to `"24h"` | 30 s |
+/// | `timeout` | duration of an attempt, `"1ms"` to `"24h"`. Waits for a core, memory or a database connection don't count | 30 s |
 /// | `max_attempts` | 1 to 1000, for jobs that set none | 5 |
 /// | `backoff` | `"exp(15s, 1h)"` doubles from the first to the second; `"exp(15s, 1h, 10%)"` also sets the jitter (20 % by default); `"fixed(30s)"`; `"none"` retries at once | `"exp(15s, 1h)"` |
 /// | `keep_results` | `true` keeps results over 4 KiB | `false` |

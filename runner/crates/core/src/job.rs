@@ -45,9 +45,9 @@ pub const AGE_MS_MAX: u64 = 2_592_000_000;
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 /// The upper limit of `max_attempts`.
 pub const MAX_ATTEMPTS_MAX: u32 = 1_000;
-/// Wall time of an attempt when neither the job nor its handler says otherwise, in milliseconds.
+/// Timeout of an attempt when neither the job nor its handler says otherwise, in milliseconds.
 pub const TIMEOUT_MS_DEFAULT: u64 = 30_000;
-/// Longest wall time of an attempt, in milliseconds: 24 hours.
+/// Longest timeout of an attempt, in milliseconds: 24 hours.
 pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
 /// A job with so many crashes in a row is a poison pill: dead-lettered as `lost`.
 pub const CRASHES_MAX: u32 = 3;
@@ -203,7 +203,7 @@ pub struct NewJob {
     pub payload: Bytes,
     /// Attempts it may use; the handler's when `None`.
     pub max_attempts: Option<u32>,
-    /// Wall time of an attempt in milliseconds; the handler's when `None`, never more than the
+    /// Timeout of an attempt in milliseconds; the handler's when `None`, never more than the
     /// handler's.
     pub timeout_ms: Option<u64>,
     /// Metadata for the handler and for people, in this order.

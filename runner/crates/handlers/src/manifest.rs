@@ -71,7 +71,7 @@ pub struct Manifest {
     pub kinds: Option<(Vec<Name>, String)>,
     /// The old names of those kinds, and the location of the key for messages.
     pub alias: Option<(AliasSetting, String)>,
-    /// Wall time of an attempt, in milliseconds.
+    /// Timeout of an attempt, in milliseconds.
     pub timeout_ms: Option<u64>,
     /// The memory limit of a job, in bytes.
     pub memory_bytes: Option<u64>,

@@ -28,7 +28,7 @@ const FORMER_VALUES_MAX: usize = 3;
 /// The operator's limits for any handler. `None` is no limit.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OperatorLimits {
-    /// Wall time of an attempt, in milliseconds.
+    /// Timeout of an attempt, in milliseconds.
     pub timeout_ms: Option<u64>,
     /// Memory of a job, in bytes; 128 MiB when `None`. The sandbox's pool is made for this size and cannot grow while
     /// the runner runs.

@@ -29,7 +29,7 @@ pub struct HandlerMetadata {
     pub kind: Name,
     /// The old name of the kind, which its jobs keep in the store.
     pub alias: Option<Name>,
-    /// Wall time of an attempt, in milliseconds.
+    /// Timeout of an attempt, in milliseconds.
     pub timeout_ms: Option<u64>,
     /// The maximum attempts of a job that doesn't set its own.
     pub max_attempts: Option<u32>,
