@@ -65,7 +65,7 @@ pub(crate) const UNITS: Target = Target {
     parse: |input| {
         let text = text(input)?;
         let answers = [
-            units::parse_delay_ms(text, NOW_MS),
+            units::parse_delay_ms(text),
             units::parse_due_time_ms(text, NOW_MS),
             units::parse_size_bytes(text),
             units::parse_limit(text, units::parse_whole_number).map(Option::unwrap_or_default),

@@ -67,17 +67,12 @@ fn bad_input_is_refused_with_a_clear_message_and_nothing_is_enqueued(on: StoreKi
         (
             &["enqueue", "k", "--delay", "1e18s"],
             2,
-            "beyond all calendars",
+            "expected a duration",
         ),
         (
             &["enqueue", "k", "--at", "9999-12-31T23:59:59Z"],
             2,
-            "beyond all calendars",
-        ),
-        (
-            &["enqueue", "k", "--at", "2026-12-31T23:59:60Z"],
-            2,
-            "leap second",
+            "out of range",
         ),
         (
             &["job", "list", "--cursor", "r:18446744073709551615:x"],
@@ -98,7 +93,7 @@ fn bad_input_is_refused_with_a_clear_message_and_nothing_is_enqueued(on: StoreKi
         (
             &["enqueue", "k", "--at", "1772323200000"],
             2,
-            "2026-03-01T00:00:00.000Z",
+            "expected an instant",
         ),
         (
             &["enqueue", "k", "--at", "2300-01-01T00:00:00Z"],

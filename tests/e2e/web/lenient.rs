@@ -44,7 +44,7 @@ const REFUSED: [(&str, &str); 21] = [
     (r#""delay":"30:00""#, "hours:minutes:seconds"),
     (r#""delay":"0:61:00""#, "hours:minutes:seconds"),
     (r#""delay":"-1 day, 23:59:59""#, "negative"),
-    (r#""at":1900000000"#, "write 2030-03-17T17:46:40.000Z"),
+    (r#""at":1900000000"#, "expected an instant such as"),
     (
         r#""at":"2090-12-01T10:00[Europe/Berlin]""#,
         "needs an offset",

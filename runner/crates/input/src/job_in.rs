@@ -357,7 +357,7 @@ pub fn parse_time_or_delay(text: &str, now_ms: u64) -> Result<DueTime, units::Un
     if begins_with_year {
         units::parse_due_time_ms(text, now_ms).map(DueTime::At)
     } else {
-        units::parse_delay_ms(text, now_ms).map(DueTime::In)
+        units::parse_delay_ms(text).map(DueTime::In)
     }
 }
 
@@ -367,8 +367,7 @@ fn parse_due_time(fields: &RawJsonObject<'_>, now_ms: u64) -> Result<Option<DueT
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err("at: expected either delay or at, got both".to_owned()),
         (Some(raw), None) => {
-            let delay_ms =
-                parse_text_with("delay", raw, |text| units::parse_delay_ms(text, now_ms))?;
+            let delay_ms = parse_text_with("delay", raw, units::parse_delay_ms)?;
             Ok(Some(DueTime::In(delay_ms)))
         }
         (None, Some(raw)) => {

@@ -6,6 +6,7 @@
 
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::words;
+use jiff::fmt::temporal::Pieces;
 
 use crate::problems::truncate_middle;
 
@@ -13,15 +14,8 @@ mod display;
 mod duration;
 
 pub use display::{count_with_noun, exact_size, rounded_size};
-use duration::approximate_ms;
 pub use duration::{parse_duration_ms, parse_duration_ms_rounded};
 
-/// Stands in messages for a date that RFC 3339 cannot express.
-const DATE_OUT_OF_RANGE: &str = "beyond all calendars";
-/// The length of `2026-12-01`.
-const DATE_BYTES: usize = 10;
-/// A bare number below this is taken for seconds since 1970, and others for milliseconds.
-const EPOCH_SECONDS_END: u64 = 100_000_000_000;
 /// The digits that a [`DecimalNumber`] keeps, so that its product with a unit does not overflow.
 const DIGITS_MAX: usize = 18;
 
@@ -107,30 +101,18 @@ pub fn whole_digits(text: &str) -> Option<&str> {
     (is_whole && !digits.is_empty() && !zeros.is_empty()).then_some(digits)
 }
 
-/// Parses the delay of a job, in milliseconds, rounded up. `now_ms` (since 1970) is used to show the resulting date in a message.
+/// Parses the delay of a job, in milliseconds, rounded up.
 ///
 /// # Errors
 /// When the text is not a duration, or over 100 years.
-pub fn parse_delay_ms(text: &str, now_ms: u64) -> Result<u64, UnitParseError> {
-    let too_far = |ms: Option<u64>| {
-        let date = ms
-            .and_then(|ms| now_ms.checked_add(ms))
-            .and_then(checked_rfc3339);
-        let date = date.unwrap_or_else(|| DATE_OUT_OF_RANGE.to_owned());
-        UnitParseError(truncate_middle(format!(
-            "expected a delay of at most 100 years, got {text:?}: that is {date}"
-        )))
-    };
-
-    match parse_duration_ms_rounded(text) {
-        Ok(ms) if ms > DELAY_MS_MAX => Err(too_far(Some(ms))),
-        Ok(ms) => Ok(ms),
-        // Too large for exact numbers, or with an exponent.
-        Err(error) => match approximate_ms(text) {
-            Some(ms) if ms > DELAY_MS_MAX as f64 => Err(too_far((ms < 1e18).then_some(ms as u64))),
-            _ => Err(error),
-        },
+pub fn parse_delay_ms(text: &str) -> Result<u64, UnitParseError> {
+    let ms = parse_duration_ms_rounded(text)?;
+    if ms > DELAY_MS_MAX {
+        return Err(UnitParseError(format!(
+            "expected a delay of at most 100 years, got {text:?}"
+        )));
     }
+    Ok(ms)
 }
 
 /// Parses the due time of a job, in milliseconds since 1970, rounded up.
@@ -138,65 +120,13 @@ pub fn parse_delay_ms(text: &str, now_ms: u64) -> Result<u64, UnitParseError> {
 /// # Errors
 /// When the text is not RFC 3339 with an offset, before 1970, or over 100 years after `now_ms`.
 pub fn parse_due_time_ms(text: &str, now_ms: u64) -> Result<u64, UnitParseError> {
-    let too_far = |date: &str| {
-        UnitParseError(truncate_middle(format!(
-            "expected an instant at most 100 years ahead, got {text:?}: that is {date}"
-        )))
-    };
-
-    if is_after_max_timestamp(text) {
-        return Err(too_far(DATE_OUT_OF_RANGE));
-    }
-
     let ms = parse_timestamp_ms(text)?;
     if ms > now_ms.saturating_add(DELAY_MS_MAX) {
-        return Err(too_far(
-            &checked_rfc3339(ms).unwrap_or_else(|| DATE_OUT_OF_RANGE.to_owned()),
-        ));
+        return Err(UnitParseError(truncate_middle(format!(
+            "expected an instant at most 100 years ahead, got {text:?}"
+        ))));
     }
     Ok(ms)
-}
-
-/// Whether this is a time after the last one that can be represented.
-fn is_after_max_timestamp(text: &str) -> bool {
-    let year_digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (year, rest) = text.split_at(year_digits);
-
-    match year_digits {
-        4 if year == "9999" => {
-            // Whether the last hours of the year 9999 are in range depends on the offset.
-            let local_time = strip_offset(text);
-            let has_offset = local_time.len() < text.len();
-            text.parse::<jiff::Timestamp>().is_err()
-                && has_offset
-                && local_time.parse::<jiff::civil::DateTime>().is_ok()
-        }
-        5.. => rest.starts_with('-') && rest.contains(['T', 't', ' ']),
-        _ => false,
-    }
-}
-
-/// A timestamp without its final `Z` or `+02:00`.
-fn strip_offset(timestamp: &str) -> &str {
-    let timestamp = timestamp.trim_end_matches(['Z', 'z']);
-    match timestamp.rfind(['+', '-']) {
-        Some(sign) if sign > DATE_BYTES => &timestamp[..sign],
-        _ => timestamp,
-    }
-}
-
-/// Whether the time is a leap second, which system clocks do not have.
-fn is_leap_second(text: &str) -> bool {
-    let Some((_, time)) = text.split_once(['T', 't', ' ']) else {
-        return false;
-    };
-
-    let hhmmss = time
-        .chars()
-        .filter(|c| *c != ':')
-        .take_while(char::is_ascii_digit);
-    let seconds: String = hhmmss.skip(4).take(2).collect();
-    seconds == "60"
 }
 
 /// Parses a time, in milliseconds since 1970, rounded up.
@@ -210,13 +140,6 @@ pub fn parse_timestamp_ms(text: &str) -> Result<u64, UnitParseError> {
         ))))
     };
 
-    if let Some(hint) = epoch_hint(text) {
-        return fail(&hint);
-    }
-    if is_leap_second(text) {
-        return fail(": it is a leap second: write the second before or after it");
-    }
-
     // jiff also accepts Java's `…+01:00[Europe/Paris]`, and uses its offset.
     let parse = |text: &str| text.parse::<jiff::Timestamp>().ok();
     if let Some(timestamp) = parse(text).or_else(|| parse(&normalize_spaced_offset(text)?)) {
@@ -227,10 +150,11 @@ pub fn parse_timestamp_ms(text: &str) -> Result<u64, UnitParseError> {
         return Ok(u64::try_from((ns + 999_999) / 1_000_000).unwrap_or(u64::MAX));
     }
 
-    if text.parse::<jiff::civil::DateTime>().is_ok() {
-        return fail(": it needs an offset, Z for UTC or as in +02:00");
+    match Pieces::parse(text).map(|pieces| pieces.offset()) {
+        Ok(None) => fail(": it needs an offset, Z for UTC or as in +02:00"),
+        Ok(Some(_)) => fail(": it is out of range"),
+        Err(_) => fail(""),
     }
-    fail("")
 }
 
 /// A time with a space before its offset, without that space.
@@ -256,27 +180,6 @@ pub fn checked_rfc3339(ms: u64) -> Option<String> {
 /// As [`checked_rfc3339`], with the last possible time for later ones.
 pub fn rfc3339(ms: u64) -> String {
     checked_rfc3339(ms).unwrap_or_else(|| "9999-12-31T23:59:59.999Z".to_owned())
-}
-
-/// The date that a bare number would mean, for the message that refuses it.
-fn epoch_hint(text: &str) -> Option<String> {
-    let digits = text.strip_prefix(['-', '+', '@']).unwrap_or(text);
-    if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-
-    let unsigned = text.strip_prefix(['+', '@']).unwrap_or(text);
-    let number: u64 = unsigned.parse().ok()?;
-    let (unit, ms) = if number < EPOCH_SECONDS_END {
-        ("seconds", number.saturating_mul(1_000))
-    } else {
-        ("milliseconds", number)
-    };
-
-    Some(match checked_rfc3339(ms) {
-        Some(date) => format!(": if these are {unit} since 1970, write {date}"),
-        None => ": a number is no date".to_owned(),
-    })
 }
 
 /// A decimal number: its digits, and how many of them are after the point.
@@ -368,51 +271,18 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_beyond_the_horizon_names_the_date() {
-        assert_eq!(parse_delay_ms("100y", NOW), Ok(DELAY_MS_MAX));
-        let message = parse_delay_ms("36526d", NOW)
-            .expect_err("over 100 years")
-            .to_string();
-        assert!(
-            message.contains("100 years") && message.contains("2126-"),
-            "{message}"
-        );
-        assert!(
-            parse_delay_ms("99999999y", NOW)
-                .expect_err("too far")
-                .to_string()
-                .contains("beyond all calendars")
-        );
+    fn a_delay_is_at_most_100_years() {
+        assert_eq!(parse_delay_ms("100y"), Ok(DELAY_MS_MAX));
 
-        for text in [
-            "1e18s",
-            "1E300y",
-            "99999999999999999y",
-            "9999999999999999999s",
-            "1e999d",
+        for (text, part) in [
+            ("36526d", "at most 100 years"),
+            ("99999999999999999y", "too long"),
+            ("9999999999999999999s", "expected a duration"),
+            ("1e3s", "expected a duration"),
+            ("infs", "expected a duration"),
         ] {
-            let message = parse_delay_ms(text, NOW).expect_err(text).to_string();
-            assert!(
-                message.contains("100 years") && message.contains("beyond all calendars"),
-                "{message}"
-            );
-        }
-        assert!(
-            parse_delay_ms("1e10s", NOW)
-                .expect_err("exponent")
-                .to_string()
-                .contains("2343-"),
-            "the date of it"
-        );
-
-        for text in ["1e3s", "infs", "NaNs", "1e18", "-1e18s"] {
-            assert!(
-                parse_delay_ms(text, NOW)
-                    .expect_err(text)
-                    .to_string()
-                    .contains("expected a duration"),
-                "{text}"
-            );
+            let message = parse_delay_ms(text).expect_err(text).to_string();
+            assert!(message.contains(part), "{message}");
         }
     }
 
@@ -422,6 +292,7 @@ mod tests {
             ("1970-01-01T00:00:00Z", 0),
             ("2026-12-01T09:00:00Z", 1_796_115_600_000),
             ("2026-12-01T10:00:00+01:00", 1_796_115_600_000),
+            ("2026-12-01T08:59:60Z", 1_796_115_599_000),
             ("2026-12-01t09:00:00.0005z", 1_796_115_600_001),
         ] {
             assert_eq!(parse_due_time_ms(text, NOW), Ok(ms), "{text}");
@@ -436,21 +307,11 @@ mod tests {
             ("2026-02-30T09:00:00Z", "expected an instant"),
             ("tomorrow", "expected an instant"),
             ("", "expected an instant"),
-            ("1772323200000", "2026-03-01T00:00:00.000Z"),
-            ("1772323200", "2026-03-01T00:00:00.000Z"),
-            ("1000000000000000000", "a number is no date"),
-            ("2200-01-01T00:00:00Z", "2200-01-01T00:00:00.000Z"),
-            ("9998-12-31T23:59:59Z", "9998-12-31T23:59:59.000Z"),
-            (
-                "9999-12-31T23:59:59Z",
-                "100 years ahead, got \"9999-12-31T23:59:59Z\": that is beyond all calendars",
-            ),
-            ("9999-12-31T23:59:59.5-12:00", "beyond all calendars"),
-            ("10000-01-01T00:00:00Z", "beyond all calendars"),
+            ("1772323200", "expected an instant"),
+            ("2200-01-01T00:00:00Z", "at most 100 years ahead"),
+            ("9999-12-31T23:59:59Z", "out of range"),
             ("9999-13-31T23:59:59Z", "expected an instant such as"),
             ("9999-12-31T23:59:59", "needs an offset"),
-            ("2026-12-31T23:59:60Z", "a leap second"),
-            ("2026-12-31t23:59:60.5+01:00", "a leap second"),
             ("2026-12-31T23:59:61Z", "expected an instant"),
             ("1e18", "expected an instant"),
         ] {

@@ -53,7 +53,7 @@ pub fn parse_meta(text: &str) -> Result<(String, String), String> {
 pub(crate) fn parse_due(delay: Option<&str>, at: Option<&str>) -> Result<DueTime, ActionError> {
     let now_ms = clock::wall_ms();
     match (delay, at) {
-        (Some(text), _) => units::parse_delay_ms(text, now_ms)
+        (Some(text), _) => units::parse_delay_ms(text)
             .map(DueTime::In)
             .map_err(|e| flag_error("--delay", e)),
         (None, Some(text)) => units::parse_due_time_ms(text, now_ms)

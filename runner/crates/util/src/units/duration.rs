@@ -163,22 +163,6 @@ fn normalize_clock_format(text: &str) -> Option<String> {
     is_valid.then(|| format!("{days}d{hours}h{minutes}m{seconds}s"))
 }
 
-/// The approximate milliseconds of a duration that is too large for exact numbers, or has an exponent.
-pub(super) fn approximate_ms(text: &str) -> Option<f64> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = &text[number.len()..];
-    let (_, unit_ns) = UNITS.iter().find(|(name, _)| *name == unit)?;
-
-    let is_number_byte =
-        |byte: u8| byte.is_ascii_digit() || matches!(byte, b'.' | b'e' | b'E' | b'+');
-    if !number.bytes().all(is_number_byte) {
-        return None;
-    }
-
-    let unit_ms = *unit_ns as f64 / NS_PER_MS as f64;
-    Some(number.parse::<f64>().ok()? * unit_ms)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

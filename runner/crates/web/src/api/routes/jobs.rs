@@ -144,7 +144,7 @@ fn parse_due(call: &AuthorizedApiRequest) -> Result<DueTime, ApiError> {
     let now_ms = clock::wall_ms();
 
     match (call.query.text("delay"), call.query.text("at")) {
-        (Some(text), None) => units::parse_delay_ms(text, now_ms)
+        (Some(text), None) => units::parse_delay_ms(text)
             .map(DueTime::In)
             .map_err(|error| ApiError::in_param("delay", error)),
         (None, Some(text)) => units::parse_due_time_ms(text, now_ms)
