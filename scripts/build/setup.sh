@@ -7,7 +7,6 @@
 #   setup.sh tests   what the build needs, and rustfmt, clippy and Redis for make test
 #   setup.sh further that, and the databases, the toolchains and the browser of make test-all
 #   setup.sh service what the build needs, and the tools that boot a system and build an image
-#   setup.sh peers   the same, for make bench-peers
 set -eu
 
 need() { # command, what to do
@@ -134,9 +133,8 @@ for_further() {
 case ${1:-} in
 build) ;;
 demo | package | profile | service | tests | further) "for_$1" ;;
-peers) for_further ;;
 *)
-    echo "usage: scripts/build/setup.sh build|demo|package|profile|service|tests|further|peers" >&2
+    echo "usage: scripts/build/setup.sh build|demo|package|profile|service|tests|further" >&2
     exit 2
     ;;
 esac

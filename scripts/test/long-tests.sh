@@ -1,5 +1,6 @@
 #!/bin/sh
 # Runs make targets, goes on after a failure, and prints a table of the results: long-tests.sh faults full-keys
+# The name full-AREA stands for `make full AREA=AREA`.
 # Most of them wait for much of their time, so LANES (3) run at once. Those that need the machine or the source to themselves run last.
 # The output of each target is in target/long-tests/NAME.log. A test that this machine can't run prints "NOT RUN: REASON".
 set -eu
@@ -10,10 +11,15 @@ table=$logs/results.md
 # Runs one target, and adds its row to the table.
 run_target() { # name
     log=$logs/$1.log
-    echo "long-tests: make $1 >$log" >&2
+    case $1 in
+    full-*) arguments="full AREA=${1#full-}" ;;
+    *) arguments=$1 ;;
+    esac
+    echo "long-tests: make $arguments >$log" >&2
 
     started=$(date +%s)
-    if ! make --no-print-directory "$1" >"$log" 2>&1 </dev/null; then
+    # shellcheck disable=SC2086 # a target and a variable
+    if ! make --no-print-directory $arguments >"$log" 2>&1 </dev/null; then
         result=FAILED
         echo "long-tests: $1 has failed" >&2
         tail -n 20 "$log" >&2
@@ -41,7 +47,7 @@ together=""
 alone=""
 for name in "$@"; do
     case $name in
-    mutants-crossings | mutants-rust | full-planning | planning | bench-* | cost) alone="$alone $name" ;;
+    mutants-crossings | mutants-rust | full-planning | cost) alone="$alone $name" ;;
     *) together="$together $name" ;;
     esac
 done

@@ -48,7 +48,7 @@ test_further() {
 
 # What the benchmarks make of their figures. The measurements themselves run on demand.
 check_benchmarks() (
-    cd scripts/bench/peers && python3 -m doctest report.py nginx.py updates.py compare_builds.py kinds.py clients.py && python3 -m py_compile ./*.py celery/*.py dbos/app.py &&
+    cd scripts/bench/peers && python3 -m doctest report.py nginx.py updates.py compare_builds.py kinds.py && python3 -m py_compile ./*.py celery/*.py dbos/app.py &&
         printf '%s\n' node/*.js | xargs -n 1 node --check
 )
 
@@ -89,7 +89,7 @@ beside() { # mode, command...
 prepare_further() {
     # Downloads. The tests that need them try again, and report a failure.
     { scripts/test/schemathesis.sh --version || :; scripts/test/promtool.sh || :; scripts/test/standardwebhooks.sh -V || :; scripts/test/photographs.sh || :; } >/dev/null 2>&1 &
-    build_without_warnings --test e2e --test redis_details --bench '*'
+    build_without_warnings --test e2e --test redis_details
     attempt scripts/build/languages.sh typescript python c go plain-rust
     wait "$!"
 }
@@ -144,5 +144,5 @@ if [ -s "$HOURHAND_TEST_NOT_TRIED" ]; then
 fi
 case ${1:-} in
 "") printf '\nLeft out: the details of Redis, and most end-to-end tests. make test-all runs them.\n' ;;
-further) printf '\nLeft out: the full sizes, the soaks, the mutants and the benchmarks. make lists them.\n' ;;
+further) printf '\nLeft out: the full sizes, the soaks, the mutants and the benchmarks. docs/dev/testing.md lists them.\n' ;;
 esac

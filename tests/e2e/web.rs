@@ -5,7 +5,6 @@ pub(crate) mod alert_formats;
 pub(crate) mod alert_history;
 pub(crate) mod alerts;
 pub(crate) mod api;
-pub(crate) mod api_load;
 pub(crate) mod api_rights;
 pub(crate) mod browser;
 pub(crate) mod buttons;

@@ -9,7 +9,6 @@ import fcntl
 import json
 import os
 import platform
-import resource
 import signal
 import sys
 import time
@@ -28,16 +27,17 @@ import whole
 from postgres import Postgres
 from posts import Post
 from processes import REDIS_SETTINGS, Failure, Redis, run
-from queues import GUESTS, RELEASED
-from report import BUILDS, NONE_PARKED, Measurement, percentile, summary, table
+from queues import GUESTS
+from report import BUILDS, Measurement, percentile, summary, table
 
-FULL = {"rounds": 5, "posts": 20_000, "python": 5_000, "distant": 100, "waiting": 2_000, "updates": 20_000,
-        "connections": 10, "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000,
-        "step_runs": 1_600, "events": 400, "parked": 100_000, "javascript": 20_000, "javascript_whole": 10_000, "python_whole": 3_000}
-QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "distant": 20, "waiting": 200, "updates": 1_000,
-         "connections": 10, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000,
-         "step_runs": 40, "events": 20, "parked": 500, "javascript": 1_000, "javascript_whole": 500, "python_whole": 200}
-RATES = ["https", "released", "http"]
+FULL = {"rounds": 3, "posts": 30_000, "python": 2_000, "updates": 8_000, "connections": 10, "jobs": 60_000, "single": 5_000,
+        "late": 1_000, "spread_ms": 10_000, "far": 250_000, "step_runs": 1_600, "events": 400, "javascript": 10_000,
+        "javascript_whole": 8_000, "python_whole": 1_000}
+QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "updates": 1_000, "connections": 10, "jobs": 10_000, "single": 500,
+         "late": 100, "spread_ms": 1_000, "far": 10_000, "step_runs": 40, "events": 20, "javascript": 1_000,
+         "javascript_whole": 500, "python_whole": 200}
+# The parts that POST from Rust.
+SCHEMES = ["https", "http"]
 # The parts with whole jobs, and the peers of each.
 WHOLE = {"rust_whole": ["bullmq", "apalis-redis"], "rust_sqlx": ["apalis-redis"], "rust_receiver": ["apalis-redis"],
          "javascript_whole": ["bullmq"], "javascript_receiver": ["bullmq"], "python_whole": ["celery"], "python_receiver": ["celery"]}
@@ -45,10 +45,9 @@ WHOLE = {"rust_whole": ["bullmq", "apalis-redis"], "rust_sqlx": ["apalis-redis"]
 WHOLE_SIZES = {"bullmq": "javascript_whole", "apalis-redis": "javascript_whole", "celery": "python_whole"}
 # The parts that POST with a handler of the directory handlers, and the peer of each.
 LANGUAGES = {"javascript": "bullmq", "python": "celery", "requests": "celery"}
-POSTING = [*RATES, "distant", "waiting", *LANGUAGES]
 NO_OP = ["runs", "singles", "lateness", "memory"]
 UPDATING = ["autocommit", "transaction", "receipt", "module"]
-PARTS = [*WHOLE, *POSTING, *UPDATING, "steps", *NO_OP, *redis8.DELAYS_MS]
+PARTS = [*WHOLE, *SCHEMES, *LANGUAGES, *UPDATING, "steps", *NO_OP, *redis8.DELAYS_MS]
 
 
 def options() -> argparse.Namespace:
@@ -57,7 +56,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("peers", nargs="*", metavar="PEER", help=f"of {', '.join(names)} [default: all]")
     parser.add_argument("--rounds", type=number, help=f"how often each is measured [default: {FULL['rounds']}]")
     parser.add_argument("--jobs", type=number,
-                        help=f"no-op jobs of a run; slower peers get a part of them [default: {FULL['jobs']}]")
+                        help=f"no-op jobs of a run; slower peers get a part of them, and Redis 8 twice as many [default: {FULL['jobs']}]")
     parser.add_argument("--posts", type=number, help=f"jobs of a run that POST from Rust [default: {FULL['posts']}]")
     parser.add_argument("--javascript", type=number, help=f"jobs of a run that POST from TypeScript [default: {FULL['javascript']}]")
     parser.add_argument("--python", type=number, help=f"jobs of a run that POST from Python [default: {FULL['python']}]")
@@ -71,12 +70,7 @@ def options() -> argparse.Namespace:
                         help="the build to measure [default: HOURHAND_BIN, else target/release/hourhand]")
     parser.add_argument("--build", choices=BUILDS, default="package",
                         help="the build whose minimums apply: that of cargo install, or of make package [default: package]")
-    parser.add_argument("--fetch", type=Path, default=GUESTS / "fetch.wasm", metavar="MODULE",
-                        help="its module of the example fetch [default: target/guests/fetch.wasm]")
-    parser.add_argument("--before", type=Path, nargs=2, metavar=("BINARY", "MODULE"),
-                        help="another build and its fetch.wasm, which take turns in the parts https, http, distant and waiting")
     parser.add_argument("--part", action="append", choices=PARTS, help="measure this part alone; may be repeated [default: all]")
-    parser.add_argument("--one-peer", action="store_true", help="measure each part beside one peer: the first in the list above that runs it")
     parser.add_argument("--quick", action="store_true", help="small sizes, to see that everything works: no figures to quote")
     parser.add_argument("--out", type=Path, default=queues.HOME / "results.json", help="where everything goes that was seen")
     given = parser.parse_args()
@@ -90,8 +84,7 @@ def options() -> argparse.Namespace:
         parser.error(f"expected an even number of connections, which two workers can share, got {given.connections}")
     given.part = given.part or PARTS
     wanted = [peer for peer in queues.PEERS if not given.peers or peer.name in given.peers]
-    most = 1 if given.one_peer else len(wanted)
-    given.beside = {part: [peer.name for peer in wanted if takes_part(peer, part)][:most] for part in given.part}
+    given.beside = {part: [peer.name for peer in wanted if takes_part(peer, part)] for part in given.part}
     given.peers = [peer for peer in wanted if any(peer.name in beside for beside in given.beside.values())]
     return given
 
@@ -108,7 +101,7 @@ def takes_part(peer: queues.Peer, part: str) -> bool:
         return peer.name in WHOLE[part]
     if part in LANGUAGES:
         return peer.name == LANGUAGES[part]
-    return bool(peer.workers) if part in NO_OP else part in RATES and peer.part == "node"
+    return bool(peer.workers) if part in NO_OP else part in SCHEMES and peer.name == "bee-queue"
 
 
 def number(text: str) -> int:
@@ -136,24 +129,24 @@ class Bench:
     def peers_of(self, part: str, peers: list[queues.Peer]) -> list[queues.Peer]:
         return [peer for peer in peers if peer.name in self.parts.get(part, [])]
 
-    def turn(self, queue, part: str, turn: int, beside: str | None = None, measure: Callable[..., dict] | None = None) -> dict:
+    def turn(self, queue, part: str, turn: int, measure: Callable[..., dict]) -> dict:
         """One part of one queue, on a server of its own. Returns its figures."""
         if part not in self.parts or queue.name in self.failed:
             return {}
         server = redis8.SERVER if part in redis8.DELAYS_MS else "redis-server"
         try:
             with Redis(queues.HOME / "redis", server=server) as redis:
-                seen = (measure or getattr(self, part))(queue, redis)
+                seen = measure(queue, redis)
         except Failure as why:
             self.failure(queue.name, part, why)
             return {}
-        self.record(queue, part, turn, beside, seen)
+        self.record(queue, part, turn, seen)
         return seen
 
-    def record(self, queue, part: str, turn: int, beside: str | None, seen: dict) -> None:
+    def record(self, queue, part: str, turn: int, seen: dict) -> None:
         prefix = f"{part}_" if part not in NO_OP else ""
         seen = {prefix + figure: value for figure, value in seen.items() if value is not None}
-        self.measured += [Measurement(figure, queue.name, turn, value, beside) for figure, value in seen.items()]
+        self.measured += [Measurement(figure, queue.name, turn, value) for figure, value in seen.items()]
         told = ", ".join(f"{figure} {value:,.2f}" for figure, value in seen.items())
         print(f"  round {turn}  {queue.name:<16}{told or part + ': not measured'}", flush=True)
 
@@ -173,7 +166,7 @@ class Bench:
         early = sum(one < -1 for one in late)
         if early:
             print(f"  {queue.name}: {early} jobs began more than 1 ms before they were due", flush=True)
-        return {"late_p50_ms": percentile(late, 50), "late_p99_ms": percentile(late, 99), "late_max_ms": max(late)}
+        return {"late_p50_ms": percentile(late, 50), "late_p99_ms": percentile(late, 99)}
 
     def memory(self, queue, redis: Redis) -> dict:
         # A queue that takes long for it gets fewer, as in the runs.
@@ -190,21 +183,17 @@ class Bench:
         peers = self.peers_of(part, peers)
         for queue in (*peers[:1], *ours, *peers[1:]):
             if queue in peers and known.get(queue.name):
-                self.record(queue, part, turn, None, known[queue.name])
+                self.record(queue, part, turn, known[queue.name])
             else:
                 seen[queue.name] = self.turn(queue, part, turn, measure=measure)
         return seen
 
-    def posting(self, turn: int, builds: list[queues.Hourhand], released: queues.Hourhand, peers: list[queues.Peer], https: Post) -> None:
-        """One round of the jobs that POST."""
-        rate = partial(posts.rate, post=https, count=self.sizes["posts"])
-        over_https = self.rates(turn, "https", builds, peers, rate, {})
-        # The peers have just run this job.
-        self.rates(turn, "released", [released], peers, rate, over_https)
-        self.rates(turn, "http", builds, peers, partial(rate, post=Post("http", https.authority)), {})
-        for part, measure in (("distant", posts.distant), ("waiting", posts.waiting)):
-            for build in builds:
-                self.turn(build, part, turn, measure=partial(measure, post=https, count=self.sizes[part]))
+    def posting(self, fetch: queues.Hourhand, peers: list[queues.Peer], authority: Path) -> None:
+        """All rounds of the jobs that POST from Rust."""
+        for turn in range(1, self.sizes["rounds"] + 1):
+            for scheme in SCHEMES:
+                rate = partial(posts.rate, post=Post(scheme, authority), count=self.sizes["posts"])
+                self.rates(turn, scheme, [fetch], peers, rate, {})
 
     def built(self, binary: Path, part: str) -> list[queues.Hourhand]:
         """Hourhand with the handler of a part. Empty if the part isn't measured, or if its build fails."""
@@ -270,16 +259,15 @@ class Bench:
         except Failure as why:
             self.failure("postgres", "not set up", why)
 
-    def stepping(self, noop: queues.Hourhand, peers: list[queues.Peer]) -> None:
+    def stepping(self, binary: Path, peers: list[queues.Peer]) -> None:
         """All rounds of the runs with steps. DBOS runs once in each, between the two languages."""
         if "steps" not in self.parts:
             return
         print("building the handler of the part steps", flush=True)
         try:
-            rust, python = queues.Hourhand(noop.binary, steps.MODULE), posts.built(noop.binary, "python_steps")
+            rust, python = queues.Hourhand(binary, steps.MODULE), posts.built(binary, "python_steps")
             runs, both = self.sizes["step_runs"], ["rust_per_second", "python_per_second"]
             dbos = [(peer, runs // 10, both) for peer in peers if takes_part(peer, "steps")]
-            pair = [(noop, self.sizes["parked"]), (queues.Hourhand(noop.binary, noop.module, NONE_PARKED), 0)]
             for turn in range(1, self.sizes["rounds"] + 1):
                 take = partial(self.turn, part="steps", turn=turn)
                 with Postgres() as postgres:
@@ -287,22 +275,16 @@ class Bench:
                     for queue, count, figures in ((rust, runs, both[:1]), *dbos, (python, runs // 3, both[1:])):
                         take(queue, measure=partial(steps.rate, shop=shop, count=count, figures=figures))
                 take(rust, measure=partial(steps.events, count=self.sizes["events"]))
-                for queue, parked in pair:
-                    take(queue, measure=partial(steps.beside_parked, parked=parked, count=max(1, self.sizes["jobs"] // 2)))
         except Failure as why:
             self.failure("steps", "not set up", why)
 
     def no_op(self, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
+        """All rounds of the runs. The other parts take longer, so they are measured once."""
         for turn in range(1, self.sizes["rounds"] + 1):
-            for part in ("runs", "singles"):
-                for peer in self.peers_of(part, peers):
-                    self.turn(peer, part, turn, peer.name)
-                    if peer.name not in self.failed:
-                        self.turn(hourhand, part, turn, peer.name)
-            for queue in (hourhand, *self.peers_of("lateness", peers)):
-                self.turn(queue, "lateness", turn)
-        for queue in (hourhand, *self.peers_of("memory", peers)):
-            self.turn(queue, "memory", 1)
+            self.rates(turn, "runs", [hourhand], peers, self.runs, {})
+
+        for part, measure in (("singles", self.singles), ("lateness", self.lateness), ("memory", self.memory)):
+            self.rates(1, part, [hourhand], peers, measure, {})
 
     def on_redis8(self, hourhand: queues.Hourhand, peers: list[queues.Peer], here: dict) -> None:
         """All rounds of the no-op jobs beside ChasquiMQ. Without that peer, Redis 8 isn't installed."""
@@ -313,7 +295,7 @@ class Bench:
 
         for turn in range(1, self.sizes["rounds"] + 1):
             for part, delay_ms in redis8.DELAYS_MS.items():
-                rate = partial(redis8.rate, count=self.sizes["jobs"], delay_ms=delay_ms)
+                rate = partial(redis8.rate, count=2 * self.sizes["jobs"], delay_ms=delay_ms)
                 self.rates(turn, part, [hourhand], peers, rate, {})
 
 
@@ -329,23 +311,10 @@ def machine() -> dict:
 
 
 def explain(sizes: dict, here: dict, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
-    print(f"""Machine: {here['cores']} cores, {here['cpu']}, Linux {here['kernel']}; Redis {here['redis']} on the same cores, a new server for
-every measurement: {', '.join(f'{name} {value or "off"}' for name, value in REDIS_SETTINGS.items())}. Payload: {len(queues.PAYLOAD)} bytes of JSON.
-Whole: {sizes['javascript_whole']:,} jobs beside BullMQ or apalis and {sizes['python_whole']:,} beside Celery, at least once; nginx's log times the second half, and the rows are checked.
-POST: {sizes['posts']:,} jobs send the payload to nginx on the same cores, whose log counts and times them; Hourhand runs between the peers.
-From TypeScript: {sizes['javascript']:,} such jobs. From Python: {sizes['python']:,}.
-Distant: {sizes['distant']} jobs one after another, with a round trip of {posts.ROUND_TRIP_MS} ms. Waiting: {sizes['waiting']:,} requests are open at once.
-Update: {sizes['updates']:,} jobs each close an order in PostgreSQL on the same cores, with its default settings; the rows count and time them.
-The workers of a queue share {sizes['connections']} connections.
-Steps: {sizes['step_runs']:,} runs of ten such updates; Python gets a third, DBOS a tenth. {sizes['events']} events; {sizes['parked']:,} parked runs.
-No-op run: jobs wait, workers start; from the beginning of the first job until the queue's own keys (Hourhand: its counters) say that all
-are settled. For Hourhand the time begins before its paused queue is told to resume, with the runner up. Jobs do nothing; a peer's counts itself.
-Redis 8: the same run beside ChasquiMQ, with jobs that were enqueued without a delay, or with one that has passed.
-One at a time: one connection, each job answered before the next. Hourhand: its own bench{'' if hourhand.has_bench else ', which this build does not have'}.
-Bulk: the fastest call of a peer's client, 1,000 jobs a call, without its start; Hourhand: hourhand enqueue --ndjson FILE, with it.
-Lateness: {sizes['late']:,} jobs due evenly over {sizes['spread_ms'] / 1000:g} s, workers idle; a peer's is taken in the job, Hourhand's is what its runner recorded
-when it began the sandbox. Memory: of jobs due in five days, payload and all; the servers' data without buffers.
-{sizes['rounds']} rounds; of the no-op: for each peer, the peer and then Hourhand; ratios are medians over pairs measured one after the other.""")
+    settings = ", ".join(f"{name} {value or 'off'}" for name, value in REDIS_SETTINGS.items())
+    print(f"Machine: {here['cores']} cores, {here['cpu']}, Linux {here['kernel']}")
+    print(f"Redis {here['redis']} on the same cores: {settings}")
+    print("Sizes: " + ", ".join(f"{name} {value:,}" for name, value in sizes.items()))
     for queue in (hourhand, *peers):
         print(f"  {queue.name} {queue.version}: {queue.setting}"
               + (f"; {round(sizes['jobs'] * queue.share):,} no-op jobs a run" if queue.share else ""))
@@ -369,9 +338,6 @@ def main() -> int:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for ending in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(ending, lambda *_: sys.exit(1))
-    # Each waiting job holds a socket here, and two in nginx.
-    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     queues.HOME.mkdir(parents=True, exist_ok=True)
     alone = (queues.HOME / ".lock").open("w")
     try:
@@ -381,10 +347,7 @@ def main() -> int:
         return 1
     try:
         hourhand = queues.Hourhand(given.binary, GUESTS / "noop.wasm")
-        builds = [queues.Hourhand(given.binary, given.fetch)]
-        if given.before:
-            builds.append(queues.Hourhand(given.before[0], given.before[1], "before"))
-        released = queues.Hourhand(given.binary, RELEASED)
+        fetch = queues.Hourhand(given.binary, GUESTS / "fetch.wasm")
         https = Post("https", nginx.make_certificates(queues.HOME / "certificates"))
         here = machine()
     except (Failure, OSError) as why:
@@ -395,20 +358,19 @@ def main() -> int:
         peers = install(bench, given.peers)
         explain(given.sizes, here, hourhand, peers)
         bench.whole_jobs(given.binary, peers, https)
-        for turn in range(1, given.sizes["rounds"] + 1):
-            bench.posting(turn, builds, released, peers, https)
+        bench.posting(fetch, peers, https.authority)
         bench.languages(given.binary, peers, https)
         bench.updating(given.binary, peers, here)
-        bench.stepping(hourhand, peers)
+        bench.stepping(given.binary, peers)
         bench.no_op(hourhand, peers)
         bench.on_redis8(hourhand, peers, here)
     except KeyboardInterrupt:
         bench.failure("all", "interrupted", "not everything was measured")
-    names = [queue.name for queue in (*given.peers, *builds[1:])] + ([NONE_PARKED] if "steps" in given.part else [])
+    names = [peer.name for peer in given.peers]
     print(table(bench.measured, names, given.build))
     given.out.write_text(json.dumps({
         "machine": here, "redis_settings": REDIS_SETTINGS, "sizes": given.sizes, "quick": given.quick, "failed": bench.failed,
-        "build": given.build, "modules": {"fetch": str(given.fetch), "released": str(released.module)},
+        "build": given.build,
         "queues": {queue.name: {"version": queue.version, "setting": queue.setting} for queue in (hourhand, *given.peers)},
         "summary": summary(bench.measured, names), "measurements": [vars(one) for one in bench.measured]}, indent=1) + "\n")
     print(f"\nEverything that was seen: {given.out}")

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs what Hourhand is measured beside into target/peers, in the versions that the lists here name. What is there already stays.
-#   install.sh node|celery|dbos|gunicorn|apalis|chasquimq|redis8
+#   install.sh node|celery|dbos|apalis|chasquimq|redis8
 set -eu
 cd "$(dirname "$0")"
 home=$(cd ../../.. && pwd)/target/peers/$1
@@ -14,7 +14,7 @@ node)
     (cd "$home" && npm ci --no-audit --no-fund --loglevel=error >&2)
     cp node/package-lock.json "$home/installed"
     ;;
-celery | dbos | gunicorn)
+celery | dbos)
     cp "$1"/*.py "$home/"
     cmp -s "$1/requirements.txt" "$home/installed" && exit
     rm -rf "$home/venv"
@@ -38,7 +38,7 @@ redis8)
         --override-channels --channel conda-forge "redis-server=$version" >&2
     ;;
 *)
-    echo "install: $1 is none of node, celery, dbos, gunicorn, apalis, chasquimq and redis8" >&2
+    echo "install: $1 is none of node, celery, dbos, apalis, chasquimq and redis8" >&2
     exit 2
     ;;
 esac

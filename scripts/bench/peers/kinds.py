@@ -143,7 +143,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--kinds", nargs="+", type=number, default=[30, 300], help="numbers of kinds, besides 1")
     parser.add_argument("--spread", nargs="+", choices=SPREADS, default=SPREADS, help="how the kinds share the jobs")
     parser.add_argument("--jobs", type=number, default=36_000, help="jobs of a measurement")
-    parser.add_argument("--rounds", type=number, default=5, help="how often each case is measured")
+    parser.add_argument("--rounds", type=number, default=3, help="how often each case is measured")
     parser.add_argument("--completed-count", metavar="N", help="the runner's setting; `none` keeps all records")
     parser.add_argument("--build", choices=BUILDS, default="package", help="the build whose minimums apply")
     return parser.parse_args()

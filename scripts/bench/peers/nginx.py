@@ -34,7 +34,7 @@ http {
 def program() -> str:
     found = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
     if not found:
-        raise Failure("nginx is missing: scripts/build/setup.sh peers installs it")
+        raise Failure("nginx is missing: make setup installs it")
     return found
 
 
@@ -88,14 +88,12 @@ def per_second(times: list[float]) -> float:
 
 
 class Nginx(Process):
-    """A server, by default on a free port. It answers with `body`, or passes requests on to the port `upstream`."""
+    """A server, by default on a free port. It answers with `body`."""
 
-    def __init__(self, folder: Path, scheme: str, authority: Path, upstream: int | None = None, port: int = 0, body: str = "{}"):
+    def __init__(self, folder: Path, scheme: str, authority: Path, port: int = 0, body: str = "{}"):
         self.folder = folder
         self.port = port or free_port()
         answer = f"return 200 '{body}';"
-        if upstream:
-            answer = f"proxy_pass http://127.0.0.1:{upstream}; proxy_read_timeout 10m;"
         folder.mkdir()
         (folder / "nginx.conf").write_text(SETTINGS % {
             "port": self.port, "ssl": "ssl" if scheme == "https" else "", "certificates": authority.parent, "answer": answer})

@@ -20,10 +20,9 @@ def program(name: str) -> str:
 
 
 class Postgres(Process):
-    """A new server on a free port, with the default settings besides those given: each commit waits for the disk."""
+    """A new server on a free port, with the default settings: each commit waits for the disk."""
 
-    def __init__(self, *settings: str) -> None:
-        self.settings = settings
+    def __init__(self) -> None:
         # The user postgres may be unable to enter the source directory, and /tmp may be in memory.
         self.folder = Path(tempfile.mkdtemp(prefix="hourhand-peers-", dir="/var/tmp"))
         self.port = free_port()
@@ -42,7 +41,7 @@ class Postgres(Process):
             shutil.chown(self.folder, "postgres")
             user = ["setpriv", "--reuid", "postgres", "--regid", "postgres", "--clear-groups", "--pdeathsig", "keep"]
         run([*user, initdb, "--username", "bench", "--auth", "trust", "--encoding", "UTF8", "--no-locale", "data"], self.folder)
-        super().__init__([*user, postgres, "-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", "", *self.settings],
+        super().__init__([*user, postgres, "-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", ""],
                          self.folder / "postgres.log", self.folder)
         self.wait_for("ready to accept connections")
 

@@ -69,11 +69,7 @@ class Process:
 
     def peak_bytes(self) -> int:
         """The most resident memory that it and its children had, each by itself."""
-        return sum(memory_bytes(pid, "status", "VmHWM:") for pid in session(self.child.pid))
-
-    def proportional_bytes(self) -> int:
-        """Its resident memory now, with each shared page counted in proportion (PSS)."""
-        return memory_bytes(self.child.pid, "smaps_rollup", "Pss:")
+        return sum(peak_resident_bytes(pid) for pid in session(self.child.pid))
 
     def core_s(self) -> float:
         """The core time of all its threads so far, in user code and in the kernel."""
@@ -111,12 +107,12 @@ def session(leader: int) -> list[int]:
     return found
 
 
-def memory_bytes(pid: int, file: str, name: str) -> int:
+def peak_resident_bytes(pid: int) -> int:
     try:
-        status = Path(f"/proc/{pid}/{file}").read_text()
+        status = Path(f"/proc/{pid}/status").read_text()
     except OSError:
         return 0
-    lines = [line for line in status.splitlines() if line.startswith(name)]
+    lines = [line for line in status.splitlines() if line.startswith("VmHWM:")]
     return int(lines[0].split()[1]) * 1024 if lines else 0
 
 

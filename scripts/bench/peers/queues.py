@@ -200,18 +200,17 @@ class ChasquiMq(Peer):
 class Hourhand:
     """A build of Hourhand with one handler, driven by its own command line."""
 
+    name = "hourhand"
     share = update_share = 1.0
     receipts = "hourhand_receipts"
     job = NOOP
     cache = HOME / "cache"
 
-    def __init__(self, binary: Path, module: Path, name: str = "hourhand"):
+    def __init__(self, binary: Path, module: Path):
         self.binary = binary.resolve()
         self.module = module
-        self.name = name
         if not module.exists() or not binary.exists():
             raise Failure(f"expected the files {binary} and {module}: make bench-peers builds those of this tree")
-        self.has_bench = "\n  bench " in run([str(self.binary), "--help"], ROOT)
         self.version = run([str(self.binary), "--version"], ROOT).split()[-1]
         self.setting = "1 process, concurrency 128, default retention; a fresh sandbox for each job"
 
@@ -267,9 +266,7 @@ class Hourhand:
                     raise Failure(f"expected status 201 for an enqueue, got {answer.status}: {text}")
 
     def single(self, redis: Redis, count: int) -> float | None:
-        """By `hourhand bench`, which enqueues a tenth of its jobs one at a time. None in a build without it."""
-        if not self.has_bench:
-            return None
+        """By `hourhand bench`, which enqueues a tenth of its jobs one at a time."""
         told = self.ask(redis, "bench", "throughput", "--jobs", str(10 * count), "--payload", str(len(PAYLOAD)),
                         "--rounds", "1", "--json")
         return json.loads(told)["throughput"]["enqueue_single_per_second"]

@@ -19,13 +19,4 @@ def rate(queue: Hourhand | ChasquiMq, redis: Redis, count: int, delay_ms: int) -
         bulk_per_second = count / queue.enqueue(redis, "bulk", count, str(delay_ms))
     time.sleep(delay_ms / 1_000)
 
-    before_s = redis.process.core_s()
-    run = queue.work(redis, count)
-    redis_s = redis.process.core_s() - before_s
-
-    return {
-        "per_second": run.per_second,
-        "bulk_per_second": bulk_per_second,
-        "worker_us": run.core_s * 1e6 / count,
-        "redis_us": redis_s * 1e6 / count,
-    }
+    return {"per_second": queue.work(redis, count).per_second, "bulk_per_second": bulk_per_second}

@@ -3,24 +3,18 @@
 >>> percentile([4, 1, 3, 2], 50), percentile(range(1, 101), 99), percentile([7], 99)
 (2, 99, 7)
 >>> rate = "run_per_second"
->>> seen = [Measurement(rate, "hourhand", 1, 20.0, "a"), Measurement(rate, "a", 1, 10.0, "a"),
-...         Measurement(rate, "hourhand", 1, 99.0, "b"), Measurement(rate, "hourhand", 2, 40.0, "a"),
-...         Measurement(rate, "a", 2, 5.0, "a"), Measurement(rate, "hourhand", 3, 7.0, "a")]
+>>> seen = [Measurement(rate, "hourhand", 1, 20.0), Measurement(rate, "a", 1, 10.0),
+...         Measurement(rate, "hourhand", 2, 40.0), Measurement(rate, "a", 2, 5.0), Measurement(rate, "hourhand", 3, 7.0)]
 >>> ratios(seen, rate, "a"), ratios(seen, rate, "b")
 ([2.0, 8.0], [])
->>> late = [Measurement("late_p50_ms", "hourhand", 1, 0.5), Measurement("late_p50_ms", "b", 1, 50.0)]
->>> ratios(late, "late_p50_ms", "b")
-[0.01]
 >>> print(table(seen, ["a", "b"], "plain"))
 <BLANKLINE>
 no-op jobs a second, from the first one's beginning until all are settled
-  hourhand                     30  (7 to 99)
+  hourhand                     20  (7 to 40)
   a                             8  (5 to 10)                 hourhand is at 5.00 times that
 >>> once = [Measurement("module_per_second", queue, 1, value) for queue, value in ((OURS, 30), ("bee-queue", 30), ("dbos", 1))]
 >>> [line.split("times that")[1] for line in table(once, ["bee-queue", "dbos"], "package").splitlines()[3:]]
 ['; minimum 1.5, target 1.8: MISSED', '; minimum 18, target 20']
->>> [table([Measurement("waiting_peak_mib", OURS, 1, mib)], [], "plain").split("  ")[-1] for mib in (350, 351)]
-['maximum 350, target 200', 'maximum 350, target 200: MISSED']
 """
 
 import math
@@ -28,8 +22,6 @@ import statistics
 from dataclasses import dataclass
 
 OURS = "hourhand"
-# Hourhand without parked runs, which counts as a peer.
-NONE_PARKED = "none parked"
 # The release build of `cargo install` and `make build`, and the profiled build of `make package`.
 BUILDS = ["plain", "package"]
 
@@ -42,11 +34,11 @@ FIGURES = [
     ("rust_receiver_warm_per_second", "whole jobs a second in the receiver for Rust, warm: the code of apalis's job", "{:,.0f}"),
     ("javascript_receiver_warm_per_second", "whole jobs a second in the receiver for Node.js, warm: the code of BullMQ's job", "{:,.0f}"),
     ("python_receiver_warm_per_second", "whole jobs a second in the receiver for Python, warm: the code of Celery's job", "{:,.0f}"),
-    ("https_per_second", "jobs a second that each POST over HTTPS, by the server's log", "{:,.0f}"),
-    ("http_per_second", "jobs a second that each POST over HTTP, by the server's log", "{:,.0f}"),
-    ("javascript_per_second", "jobs a second that each POST over HTTPS from JavaScript", "{:,.0f}"),
-    ("python_per_second", "jobs a second that each POST over HTTPS from Python: job.http, beside requests", "{:,.0f}"),
-    ("requests_per_second", "jobs a second that each POST over HTTPS from Python: requests in both", "{:,.0f}"),
+    ("https_warm_per_second", "jobs a second that each POST over HTTPS from Rust, warm", "{:,.0f}"),
+    ("http_warm_per_second", "jobs a second that each POST over HTTP from Rust, warm", "{:,.0f}"),
+    ("javascript_warm_per_second", "jobs a second that each POST over HTTPS from TypeScript, warm", "{:,.0f}"),
+    ("python_warm_per_second", "jobs a second that each POST over HTTPS from Python, warm: job.http, beside requests", "{:,.0f}"),
+    ("requests_warm_per_second", "jobs a second that each POST over HTTPS from Python, warm: requests in both", "{:,.0f}"),
     ("autocommit_per_second", "jobs a second that each update a row: autocommit, beside a plain query", "{:,.0f}"),
     ("transaction_per_second", "jobs a second that each update a row: write without receipts, beside a plain query", "{:,.0f}"),
     ("receipt_per_second", "jobs a second that each update a row, with a receipt", "{:,.0f}"),
@@ -55,32 +47,15 @@ FIGURES = [
     ("steps_python_per_second", "steps a second in runs of ten that each update a row: Python", "{:,.0f}"),
     ("steps_event_p50_ms", "from sending an event to the next step's start, idle, p50, ms (less is better)", "{:,.2f}"),
     ("steps_event_p99_ms", "from sending an event to the next step's start, idle, p99, ms (at most 20, target 5)", "{:,.2f}"),
-    ("steps_parked_per_second", "no-op jobs a second beside parked runs", "{:,.0f}"),
     ("run_per_second", "no-op jobs a second, from the first one's beginning until all are settled", "{:,.0f}"),
     ("redis8_due_per_second", "no-op jobs a second on Redis 8, enqueued without a delay", "{:,.0f}"),
-    ("redis8_due_worker_us", "the worker's CPU time for such a job, µs (less is better)", "{:,.1f}"),
-    ("redis8_due_redis_us", "Redis's CPU time for such a job, µs (less is better)", "{:,.1f}"),
     ("redis8_due_bulk_per_second", "such jobs enqueued a second in bulk", "{:,.0f}"),
     ("redis8_delayed_per_second", "no-op jobs a second on Redis 8, enqueued with a delay", "{:,.0f}"),
-    ("redis8_delayed_worker_us", "the worker's CPU time for such a job, µs (less is better)", "{:,.1f}"),
-    ("redis8_delayed_redis_us", "Redis's CPU time for such a job, µs (less is better)", "{:,.1f}"),
     ("redis8_delayed_bulk_per_second", "such jobs enqueued a second in bulk", "{:,.0f}"),
-    *((f"{part}_warm_per_second", f"jobs a second of the part {part}, warm: the second half of the run", "{:,.0f}")
-      for part in ("https", "http", "javascript", "python", "requests")),
-    ("released_per_second", "jobs a second over HTTPS, with a module of release 0.2", "{:,.0f}"),
-    ("https_connections", "connections of the run over HTTPS", "{:,.0f}"),
-    ("http_connections", "connections of the run over HTTP", "{:,.0f}"),
-    ("released_connections", "connections of the run with a module of release 0.2", "{:,.0f}"),
-    ("distant_job_ms", "duration of one HTTPS job with a distant server, p50, ms (less is better)", "{:,.2f}"),
-    ("distant_round_trip_ms", "round trip to that server, p50, ms", "{:,.2f}"),
-    ("distant_extra_ms", "duration of that job beyond one round trip, ms (less is better)", "{:,.2f}"),
-    ("waiting_peak_mib", "resident memory at its peak, with jobs that wait for a slow HTTPS server, MiB (less is better)", "{:,.0f}"),
-    ("waiting_pss_mib", "proportional memory (PSS) while all of those jobs wait, MiB (less is better)", "{:,.0f}"),
     ("single_per_second", "enqueued a second, one at a time, each awaited", "{:,.0f}"),
     ("bulk_per_second", "enqueued a second in bulk", "{:,.0f}"),
     ("late_p50_ms", "lateness on idle workers, p50, ms (less is better)", "{:,.2f}"),
     ("late_p99_ms", "lateness on idle workers, p99, ms (less is better)", "{:,.2f}"),
-    ("late_max_ms", "lateness on idle workers, the latest job, ms (less is better)", "{:,.2f}"),
     ("scheduled_bytes", "Redis memory of a scheduled job, bytes (less is better)", "{:,.0f}"),
     ("worker_mib", "resident memory of the workers at its peak in the run, MiB (less is better)", "{:,.0f}"),
 ]
@@ -123,14 +98,11 @@ GOALS: dict[tuple[str, str], Goal] = {
     ("module_per_second", "dbos"): Goal(plain=16, package=18, target=20),
     ("steps_rust_per_second", "dbos"): Goal(plain=6, package=7, target=15),
     ("steps_python_per_second", "dbos"): Goal(plain=3.5, package=4, target=5),
-    ("steps_parked_per_second", NONE_PARKED): Goal(plain=0.85, package=0.85, target=1),
     ("run_per_second", "bee-queue"): Goal(plain=1.15, package=1.75, target=2),
     ("run_per_second", "apalis-redis"): Goal(plain=0.9, package=1, target=1.2),
     ("redis8_due_per_second", "chasquimq"): Goal(plain=0.85, package=1.05, target=1),
     ("redis8_delayed_per_second", "chasquimq"): Goal(plain=2.3, package=3.4, target=1),
 }
-# The maximum and the target of Hourhand's own median.
-LIMITS: dict[str, tuple[float, float]] = {"waiting_peak_mib": (350, 200)}
 
 
 @dataclass
@@ -139,8 +111,6 @@ class Measurement:
     queue: str
     round: int
     value: float
-    # The peer that it was measured right beside; none when one measurement of Hourhand stands beside all peers of its round.
-    beside: str | None = None
 
 
 def percentile(values: list[float], part: float) -> float:
@@ -153,7 +123,7 @@ def ratios(measured: list[Measurement], figure: str, peer: str) -> list[float]:
     """Hourhand's value over the peer's, for each round that has both."""
     found = [one for one in measured if one.figure == figure]
     return [ours.value / theirs.value for theirs in found if theirs.queue == peer
-            for ours in found if ours.queue == OURS and ours.round == theirs.round and ours.beside in (None, peer)]
+            for ours in found if ours.queue == OURS and ours.round == theirs.round]
 
 
 def summary(measured: list[Measurement], peers: list[str]) -> list[dict]:
@@ -186,7 +156,5 @@ def table(measured: list[Measurement], peers: list[str], build: str) -> str:
             told = f"hourhand is at {beside:.{2 if beside >= 0.1 else 4}f} times that" if beside is not None else ""
             if beside is not None and (goal := GOALS.get((figure, row["queue"]))):
                 told += f"; {goal.verdict(beside, build)}"
-            if row["queue"] == OURS and (limit := LIMITS.get(figure)):
-                told = f"maximum {limit[0]}, target {limit[1]}{': MISSED' if row['median'] > limit[0] else ''}"
             lines.append(f"  {row['queue']:<16}{form.format(row['median']):>15}  {spread:<26}{told}".rstrip())
     return "\n".join(lines)

@@ -2,7 +2,6 @@
 
 import json
 import random
-import shutil
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -78,16 +77,3 @@ def events(ours: Hourhand, redis: Redis, count: int) -> dict[str, float]:
         begun = [float(json.loads(ask("GET", f"/v1/jobs/run-{n}/result?wait=20s"))["result"]) for n in range(count)]
     delays_ms = [(end - start) * 1000 for start, end in zip(sent, begun)]
     return {"event_p50_ms": percentile(delays_ms, 50), "event_p99_ms": percentile(delays_ms, 99)}
-
-
-def beside_parked(noop: Hourhand, redis: Redis, parked: int, count: int) -> dict[str, float]:
-    """No-op jobs a second, on a runner that also serves the kind of so many parked runs."""
-    shutil.copy(MODULE, noop.home(redis) / "handlers")
-    if parked:
-        with noop.start(redis) as runner:
-            park(noop, redis, runner, parked)
-            runner.end()
-        # The start of the next runner waits for a line of this log.
-        runner.log.unlink()
-    noop.fill(redis, count)
-    return {"parked_per_second": noop.work(redis, count).per_second}

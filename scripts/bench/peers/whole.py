@@ -45,9 +45,9 @@ class Charge(posts.Post):
     connections: int
     part: str
 
-    def server(self, folder: Path, upstream: int | None = None) -> Nginx:
+    def server(self, folder: Path) -> Nginx:
         port = PORT if self.part in ("javascript_whole", "python_whole") else free_port()
-        return Nginx(folder / "nginx", self.scheme, self.authority, upstream, port, json.dumps(PAYMENT))
+        return Nginx(folder / "nginx", self.scheme, self.authority, port, json.dumps(PAYMENT))
 
     def to(self, port: int) -> Job:
         post = super().to(port)

@@ -1,5 +1,5 @@
-//! What a runner costs: idle, cut off from its store, and flooded. Prints figures; `make bench PART=cost`
-//! does it with a release build. Its bounds for time are wide: they only tell waiting from polling.
+//! A runner neither polls nor grows while it is idle, cut off from its store, or flooded. `make cost`
+//! runs these tests on a release build. Their bounds for time are wide: they only tell waiting from polling.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -33,14 +33,14 @@ macro_rules! measurements {
     ($($scenario:ident)+) => {
         mod on_redis {
             $(#[test]
-            #[ignore = "a measurement: make bench PART=cost"]
+            #[ignore = "takes minutes: make cost"]
             fn $scenario() {
                 super::$scenario(hourhand_harness::test_store::StoreKind::Redis);
             })+
         }
         mod on_sqlite {
             $(#[test]
-            #[ignore = "a measurement: make bench PART=cost"]
+            #[ignore = "takes minutes: make cost"]
             fn $scenario() {
                 super::$scenario(hourhand_harness::test_store::StoreKind::Sqlite);
             })+
@@ -168,7 +168,7 @@ fn refused(on: StoreKind) {
 
 /// The server's machine is gone: connections stand, and nothing comes.
 #[test]
-#[ignore = "a measurement: make bench PART=cost"]
+#[ignore = "takes minutes: make cost"]
 fn frozen() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let store = StoreKind::Redis.start();
@@ -193,7 +193,7 @@ fn frozen() {
 
 /// An enqueue needs so few round trips of 300 ms that the spool's second is enough.
 #[test]
-#[ignore = "a measurement: make bench PART=cost"]
+#[ignore = "takes minutes: make cost"]
 fn high_store_latency_does_not_send_jobs_to_the_spool() {
     let store = StoreKind::Redis.start();
     let TestStore::Redis(server) = &store else {

@@ -202,7 +202,7 @@ pub(crate) fn idler(file: &Path) {
 }
 
 #[test]
-#[ignore = "a measurement: make bench PART=cost"]
+#[ignore = "it measures CPU time: make cost"]
 fn a_listener_of_an_idle_store_costs_next_to_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut child = Child::start("idler", &folder.path().join("jobs.db"));

@@ -1,12 +1,7 @@
 //! A million jobs in Redis: no job takes over 400 bytes, and no script's work grows with the backlog.
 //!
 //! Ignored by default, because it takes half a minute and half a gigabyte. `make full AREA=scale`
-//! runs the test, and `make bench PART=scale` the measurements.
-
-#![allow(
-    clippy::print_stdout,
-    reason = "what was measured is for people to read"
-)]
+//! runs it.
 
 use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::job::{DueTime, JobState, JobView, MarkChanges, NewJob, Priority};
@@ -22,7 +17,6 @@ use hourhand_store::{
 use hourhand_harness::servers::redis_server::RedisServer;
 
 const JOBS: usize = 1_000_000;
-const SCRIPT_BUDGET_US: u64 = 5_000;
 const COMMANDS_A_SCRIPT_MAX: u64 = 5_000;
 const JOBS_A_PURGE_STEP: u64 = 500;
 const BYTES_A_JOB_MAX: u64 = 400;
@@ -39,36 +33,16 @@ fn info(server: &RedisServer, section: &str, field: &str) -> u64 {
     value.trim().parse().expect("a number")
 }
 
-/// Processor time of the server's main thread so far, in microseconds.
-fn cpu_us(server: &RedisServer) -> f64 {
-    let text: String = redis::cmd("INFO")
-        .arg("cpu")
-        .query(&mut server.client())
-        .expect("info");
-    let field = |name: &str| {
-        let value = text
-            .lines()
-            .find_map(|line| line.strip_prefix(name))
-            .expect("the field");
-        value.trim().parse::<f64>().expect("a number")
-    };
-    (field("used_cpu_user_main_thread:") + field("used_cpu_sys_main_thread:")) * 1e6
-}
-
 /// What Redis has done for one operation of the store.
-#[derive(Debug)]
 struct OperationCost {
     operation: &'static str,
     scripts: u64,
     /// All commands, including those that the scripts have called.
     commands: u64,
-    /// `None` if every script was too quick for the slow log.
-    slowest_us: Option<u64>,
 }
 
 /// Returns the cost of everything since the previous call, and resets the server's counters.
 fn take_cost(server: &RedisServer, operation: &'static str) -> OperationCost {
-    type SlowLogEntry = (u64, u64, u64, Vec<Vec<u8>>, String, String);
     let mut client = server.client();
 
     let commands = info(server, "stats", "total_commands_processed:");
@@ -81,16 +55,8 @@ fn take_cost(server: &RedisServer, operation: &'static str) -> OperationCost {
         .filter(|line| line.starts_with("cmdstat_eval"))
         .filter_map(|line| line.split(['=', ',']).nth(1)?.parse::<u64>().ok())
         .sum();
-    let slow_log: Vec<SlowLogEntry> = redis::cmd("SLOWLOG")
-        .arg("GET")
-        .arg(-1)
-        .query(&mut client)
-        .expect("the slow log");
 
-    let _: () = redis::pipe()
-        .cmd("SLOWLOG")
-        .arg("RESET")
-        .cmd("CONFIG")
+    let _: () = redis::cmd("CONFIG")
         .arg("RESETSTAT")
         .query(&mut client)
         .expect("reset");
@@ -99,7 +65,6 @@ fn take_cost(server: &RedisServer, operation: &'static str) -> OperationCost {
         operation,
         scripts,
         commands,
-        slowest_us: slow_log.iter().map(|(_, _, us, ..)| *us).max(),
     }
 }
 
@@ -175,12 +140,7 @@ struct BacklogCosts {
 
 /// Schedules a million jobs, and runs each operation of the store next to them.
 async fn operate_on_a_million_jobs() -> BacklogCosts {
-    let server = RedisServer::start_with(&[
-        "--slowlog-log-slower-than",
-        "1000",
-        "--slowlog-max-len",
-        "10000",
-    ]);
+    let server = RedisServer::start();
     let namespace = Name::new("scale").expect("a name");
     let store =
         RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL");
@@ -292,105 +252,10 @@ async fn a_million_scheduled_jobs_stay_small_and_are_handled_in_steps() {
     for cost in costs.operations {
         assert!(
             cost.commands <= cost.scripts * COMMANDS_A_SCRIPT_MAX,
-            "{cost:?}"
+            "{}: {} commands in {} scripts",
+            cost.operation,
+            cost.commands,
+            cost.scripts
         );
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement: make bench PART=scale"]
-async fn measure_the_longest_scripts() {
-    let costs = operate_on_a_million_jobs().await;
-
-    println!("\n{} bytes a job", costs.bytes_a_job);
-    println!("operation               scripts  commands  slowest script");
-    for cost in costs.operations {
-        let slowest = match cost.slowest_us {
-            None => "under 1000 us".to_owned(),
-            Some(us) if us <= SCRIPT_BUDGET_US => format!("{us} us"),
-            Some(us) => format!("{us} us, over the budget of {SCRIPT_BUDGET_US}"),
-        };
-        println!(
-            "{:<22}{:>9}{:>10}  {slowest}",
-            cost.operation, cost.scripts, cost.commands
-        );
-    }
-}
-
-/// What Redis spends on a claimed and settled job, in batches of 100.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement: make bench PART=scale"]
-async fn measure_redis_cpu_time_per_job() {
-    let server = RedisServer::start();
-    let namespace = Name::new("scale").expect("a name");
-    let store =
-        RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL");
-    let kind = Name::new("order_close").expect("a name");
-    let job = NewJob {
-        payload: vec![b'p'; 150].into(),
-        ..NewJob::new(kind.clone())
-    };
-    let (jobs, batch) = (100_000u64, 100);
-    // The processor time of the thread that runs commands. Wall time would include our own work.
-    let mut before = cpu_us(&server);
-    let mut stats = |what: &str| {
-        let now = cpu_us(&server);
-        println!("{what}: {:.2} us a job", (now - before) / jobs as f64);
-        before = now;
-    };
-    for _ in 0..jobs / 250 {
-        store.enqueue(&vec![job.clone(); 250]).await.expect("taken");
-    }
-    stats("enqueue, batches of 250");
-    let lane = Lane {
-        queue: kind.clone(),
-        kind: kind.clone(),
-    };
-    let mut pending = Vec::new();
-    for round in 0..jobs / batch {
-        let request = ClaimRequest {
-            session: SessionId("worker".into()),
-            lanes: vec![LaneClaimRequest::new(lane.clone(), 5)],
-            lowest_priority: Priority::Low,
-            due_max: batch as usize,
-            ahead_max: 0,
-            look_ahead_ms: 0,
-            suspect: true,
-            first_token: round * batch,
-            beat: 0,
-        };
-        pending.push(store.claim(&request).await.expect("claimed"));
-    }
-    stats("claim");
-    for claimed in pending {
-        let settlements: Vec<Settlement> = claimed
-            .jobs
-            .into_iter()
-            .map(|job| Settlement {
-                marks: MarkChanges::default(),
-                effects: None,
-                receipt: job.receipt,
-                lease: job.lease,
-                lane: lane.clone(),
-                outcome: Outcome::Completed { result: None },
-                run: Some(AttemptDetails {
-                    is_no_start: false,
-                    started_us: claimed.now_us,
-                    duration_us: 900,
-                    lateness_us: 300,
-                    runner: "host-17:4242".to_owned(),
-                    handler: "0123456789ab".to_owned(),
-                    version: None,
-                    note: None,
-                    completion: CompletionNote::default(),
-                    steps_summary: None,
-                }),
-                retention: Retention::FINISHED,
-                id_memory: IdRetention::default(),
-                cpu: None,
-            })
-            .collect();
-        store.settle(&settlements).await.expect("settled");
-    }
-    stats("settle, with retention at its limit of 10,000");
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# What a runner costs that is idle, cut off from its store, and flooded: docs/dev/performance.md has the budgets.
+# Checks that a runner neither polls nor grows while it is idle, cut off from its store, or flooded.
 # usage: cost.sh RELEASE_BINARY [SECONDS] [JOBS]
 # Each state is looked at for SECONDS (60); the flood has JOBS jobs (200,000).
 set -eu

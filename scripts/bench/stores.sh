@@ -1,7 +1,8 @@
 #!/bin/sh
-# Measures this machine in release mode, beside what Hourhand must reach: on a Redis of its own, and on embedded stores of both
-# durabilities. docs/reference/performance.md explains the figures. Arguments go to each `hourhand bench`: --rounds 5 --seconds 60.
+# Runs `hourhand bench` on a Redis of its own and on an embedded store, and shows the budgets: stores.sh BINARY [--rounds 5]
 set -eu
+bin=$(realpath "$1")
+shift
 cd "$(dirname "$0")/../.."
 # No store and no setting but ours.
 unset REDIS_URL || true
@@ -9,8 +10,6 @@ for name in $(env | sed -n 's/^\(HOURHAND_[A-Z_]*\)=.*/\1/p'); do
     unset "$name"
 done
 
-cargo build -q --release -p hourhand
-bin=$PWD/target/release/hourhand
 noop=$PWD/target/guests/noop.wasm
 
 # On the disk of this folder: a temporary directory may be in memory.
@@ -38,14 +37,7 @@ done
 
 echo "# Redis, append-only file every second, without rewrites"
 "$bin" --store "redis://127.0.0.1:$port" bench all --budget --handler "$noop" "$@"
-for durability in normal full; do
-    echo
-    echo "# SQLite, durability $durability"
-    "$bin" --store "sqlite://$PWD/$work/hourhand.db" --durability "$durability" bench all --budget --handler "$noop" "$@"
-done
 
-for bench in store scripts sandbox; do
-    echo
-    echo "# $bench"
-    cargo bench -q -p hourhand --bench "$bench"
-done
+echo
+echo "# The embedded store"
+"$bin" --store "sqlite://$PWD/$work/hourhand.db" bench all --budget --handler "$noop" "$@"
