@@ -193,8 +193,9 @@ fn each_grant_holds() {
     );
 
     site.db.sql(
-        "create function nothing() returns trigger language plpgsql as 'begin return null; end';
-        create constraint trigger audit after insert on items initially deferred for each row execute function nothing();",
+        "create table zones (name text);
+        create function note_zone() returns trigger language plpgsql as $$ begin insert into zones values (current_setting('timezone')); return null; end $$;
+        create constraint trigger audit after insert on items initially deferred for each row execute function note_zone();",
     );
     run_script(
         &site,
@@ -210,11 +211,12 @@ fn each_grant_holds() {
             ),
             (
                 "a: commit",
-                "0A000 the job has written to a table with a deferred trigger",
+                "0A000 the job has written to a table with a deferrable trigger",
             ),
             ("a: select count(*) from items", "1"),
         ],
     );
+    assert_eq!(site.db.rows("select name from zones"), [["UTC"]]);
 
     // Each of these would otherwise commit only a part of the job's writes.
     for (last_lines, expected) in [

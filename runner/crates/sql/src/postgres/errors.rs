@@ -69,8 +69,8 @@ impl PostgresConnection {
                 SqlDriverError::Invalid("a statement has deleted the job's receipt".to_owned())
             }
             (DIVISION_BY_ZERO, SqlPipelineStepRole::DeferredTriggerCheck) => SqlDriverError::Invalid(
-                "the job has written to a table with a deferred trigger, which would run when the job commits, without this \
-                 connection's SET: remove the SET, or grant \"autocommit\" and try it with `hourhand dev`".to_owned(),
+                "the job has written to a table with a deferrable trigger, which may run when the job commits, without this \
+                 connection's settings: remove the SET or the DO block, or grant \"autocommit\" and try it with `hourhand dev`".to_owned(),
             ),
             (DIVISION_BY_ZERO, SqlPipelineStepRole::DirtyReadCheck) => SqlDriverError::Invalid(
                 "this statement reads a table that the job has written to, and would see the uncommitted rows of another \

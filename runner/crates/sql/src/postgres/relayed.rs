@@ -61,7 +61,8 @@ const NO_FURTHER_SCANS: &str = concat!(
     ")::int"
 );
 
-const SETTINGS_WITHOUT_EFFECT_ON_TRIGGERS: &str = "application_name constraints idle_in_transaction_session_timeout lock_timeout statement_timeout transaction";
+const SETTINGS_WITHOUT_EFFECT_ON_TRIGGERS: &str =
+    "constraints idle_in_transaction_session_timeout lock_timeout statement_timeout transaction";
 
 /// Code for a handler's own driver may rely on the server's default, which the runner's transactions ignore.
 pub(super) const OTHER_DEFAULT_ISOLATION: &str = "expected READ COMMITTED as the server's default isolation level, because \
@@ -89,12 +90,9 @@ fn may_change_setting(text: &str) -> bool {
 
 /// The same, for a setting that can change what a trigger writes.
 fn may_change_triggers(text: &str) -> bool {
-    let mut words = tokens(SqlDialect::Postgres, text)
-        .filter(|word| !word.is_any_of("set reset local session"));
-    let is_harmless = words
-        .next()
-        .is_some_and(|name| name.is_any_of(SETTINGS_WITHOUT_EFFECT_ON_TRIGGERS));
-
+    let is_harmless = Statement::new(text)
+        .setting_name()
+        .is_any_of(SETTINGS_WITHOUT_EFFECT_ON_TRIGGERS);
     may_change_setting(text) && !is_harmless
 }
 
@@ -105,7 +103,7 @@ impl PostgresConnection {
         relayed: &'a RelayedQuery<'a>,
     ) -> Vec<SqlPipelineStep<'a>> {
         let settings = self.settings_steps(relayed.call.settings);
-        let has_settings = !settings.is_empty();
+        let has_settings = !relayed.call.settings.statements.is_empty();
         let mut kept_settings = relayed.call.settings.statements.iter();
         let changes_triggers =
             kept_settings.any(|text| may_change_triggers(text)) || may_change_triggers(query.text);
@@ -127,13 +125,17 @@ impl PostgresConnection {
                 steps.push(internal(STATEMENT_SAVEPOINT.release));
 
                 if has_settings || may_change_setting(query.text) {
-                    steps.extend(self.restore_settings_steps(query.limits.deadline));
+                    steps.extend(
+                        self.restore_settings_steps(relayed.call.settings, query.limits.deadline),
+                    );
                 }
             }
             RelayFrame::ReadOnlySavepoint => {
                 steps.push(internal(STATEMENT_SAVEPOINT.begin));
                 // The rollback gives the open transaction its own settings and role back.
-                steps.extend(self.restore_settings_steps(query.limits.deadline));
+                steps.extend(
+                    self.restore_settings_steps(relayed.call.settings, query.limits.deadline),
+                );
                 steps.extend(settings);
                 steps.push(internal(READ_ONLY));
                 steps.push(internal(NOTE_SCANS));
@@ -166,7 +168,9 @@ impl PostgresConnection {
                 // Cursors and the settings of `SET LOCAL` would outlast a savepoint.
                 steps.push(internal("close all"));
                 steps.push(internal(TRANSACTION_SAVEPOINT.release));
-                steps.extend(self.restore_settings_steps(query.limits.deadline));
+                steps.extend(
+                    self.restore_settings_steps(relayed.call.settings, query.limits.deadline),
+                );
             }
         }
         steps
@@ -176,17 +180,24 @@ impl PostgresConnection {
         &self,
         settings: &'a RelayedSettings,
     ) -> Vec<SqlPipelineStep<'a>> {
-        let mut steps = Vec::new();
-        if settings.is_utc && self.is_outside_utc {
-            steps.push(internal("set time zone 'UTC'"));
-        }
-        steps.extend(settings.statements.iter().map(|text| internal(text)));
-        steps
+        let statements = settings.statements.iter().map(|text| internal(text));
+        self.utc_step(settings)
+            .into_iter()
+            .chain(statements)
+            .collect()
     }
 
-    /// Returns to the settings with which the attempt's transaction has begun.
-    fn restore_settings_steps(&mut self, deadline: Monotonic) -> [SqlPipelineStep<'static>; 3] {
-        [
+    fn utc_step(&self, settings: &RelayedSettings) -> Option<SqlPipelineStep<'static>> {
+        (settings.is_utc && self.is_outside_utc).then(|| internal("set time zone 'UTC'"))
+    }
+
+    /// Returns to the settings with which the attempt's transaction has begun. The driver's UTC stays for deferred triggers.
+    fn restore_settings_steps(
+        &mut self,
+        settings: &RelayedSettings,
+        deadline: Monotonic,
+    ) -> Vec<SqlPipelineStep<'static>> {
+        let mut steps = vec![
             internal("reset all"),
             self.setup_step(
                 SqlPipelineStepRole::Internal,
@@ -194,7 +205,9 @@ impl PostgresConnection {
                 deadline,
             ),
             self.identity_step(PostgresSettingScope::Transaction),
-        ]
+        ];
+        steps.extend(self.utc_step(settings));
+        steps
     }
 }
 

@@ -26,6 +26,14 @@ impl<'a> Statement<'a> {
         tokens(dialect, self.text).any(|token| token.is_any_of(words))
     }
 
+    /// The first word of the setting that a `SET` or `RESET` of PostgreSQL names.
+    pub(crate) fn setting_name(&self) -> SqlToken<'_> {
+        let mut words = tokens(SqlDialect::Postgres, self.text);
+        words
+            .find(|word| !word.is_any_of("set reset local session"))
+            .unwrap_or_default()
+    }
+
     /// Like [`Self::check_transaction_control`], and checks that it can run with this access.
     ///
     /// # Errors

@@ -39,9 +39,7 @@ pub(super) fn refusal(
             "SET SESSION AUTHORIZATION is not supported: use SET ROLE"
         }
         // It would give the server's zone, and not the one of sqlx's login.
-        _ if has_word("timezone zone")
-            && (starts_with("reset") || starts_with("set") && has_word("default")) =>
-        {
+        _ if starts_with("set reset") && resets_time_zone(statement) => {
             "the time zone can't be reset: name it, as in SET TIME ZONE 'UTC'"
         }
         _ if starts_with("declare") && has_phrase(statement, "with", "hold") => {
@@ -75,6 +73,18 @@ pub(super) fn refusal(
         _ => return session_state_refusal(statement, access, position),
     };
     Some(reason.to_owned())
+}
+
+fn resets_time_zone(statement: Statement<'_>) -> bool {
+    let last = tokens(DIALECT, statement.text)
+        .filter(|token| token.text != ";")
+        .last()
+        .unwrap_or_default();
+
+    statement
+        .setting_name()
+        .is_any_of("time timezone \"timezone\"")
+        && (statement.starts_with(DIALECT, "reset") || last.is_any_of("default local"))
 }
 
 /// Whether a table would keep its rows for a later transaction. Without `IF NOT EXISTS`, that transaction fails instead.
@@ -186,6 +196,8 @@ mod tests {
             ("reset timezone", Write, Alone, Some("name it")),
             ("set time zone default", Write, Alone, Some("name it")),
             ("set local time zone 'UTC'", Write, inside, None),
+            ("set time zone local", Write, Alone, Some("name it")),
+            ("reset app.timezone", Write, Alone, None),
             ("reset all", Write, Alone, Some("RESET ALL")),
             ("set search_path = a", Autocommit, Alone, None),
         ] {
