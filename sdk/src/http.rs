@@ -4,7 +4,6 @@
 
 #[cfg(target_family = "wasm")]
 pub(crate) mod async_host;
-mod date;
 mod error;
 #[cfg(target_family = "wasm")]
 mod exchange;

@@ -12,7 +12,6 @@ use std::time::SystemTime;
 use hourhand_sdk::prelude::*;
 use serde_json::value::RawValue;
 
-mod base64;
 mod signing;
 
 /// Where an event is to go. Its JSON is sent as it came, byte for byte.

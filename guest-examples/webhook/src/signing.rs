@@ -1,15 +1,16 @@
 //! Secrets, ids and signatures of Standard Webhooks.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hmac::{Hmac, KeyInit, Mac};
 use hourhand_sdk::prelude::*;
 use sha2::Sha256;
 
-use crate::base64;
-
 /// The bytes of the key. A secret is `whsec_` and base64. Without the prefix it is base64 too, as in the standard's libraries.
 pub(crate) fn key(secret: &str) -> Result<Vec<u8>, Failure> {
     let secret = secret.trim();
-    let key = base64::decode(secret.strip_prefix("whsec_").unwrap_or(secret))
+    let key = BASE64_STANDARD
+        .decode(secret.strip_prefix("whsec_").unwrap_or(secret))
+        .ok()
         .filter(|key| !key.is_empty());
     // A retry, so that no event is lost while the operator repairs the secret.
     key.ok_or_else(|| {
@@ -42,7 +43,7 @@ pub(crate) fn signature(
     }
     Ok(format!(
         "v1,{}",
-        base64::encode(&mac.finalize().into_bytes())
+        BASE64_STANDARD.encode(mac.finalize().into_bytes())
     ))
 }
 

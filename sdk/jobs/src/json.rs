@@ -1,9 +1,8 @@
 //! Writes a job as the HTTP API and the outbox table take it.
-//!
-//! Timestamps and base64 are written here, because the crate without features depends only on serde.
 
 use std::time::{Duration, SystemTime};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -51,7 +50,7 @@ pub(crate) fn job_json(checked: &CheckedJob<'_>) -> String {
         return settings.to_string();
     }
     if !checked.job.is_payload_json {
-        settings["payload_base64"] = base64(payload).into();
+        settings["payload_base64"] = BASE64_STANDARD.encode(payload).into();
         return settings.to_string();
     }
 
@@ -140,83 +139,9 @@ pub(crate) fn duration_text(duration: Duration) -> String {
 
 /// Such as `2030-12-01T09:00:00.250Z`.
 fn rfc3339(time: SystemTime) -> String {
-    let ms = unix_ms(time);
-    let (year, month, day) = calendar_date(ms / 86_400_000);
-    let hour = ms / 3_600_000 % 24;
-    let minute = ms / 60_000 % 60;
-    let second = ms / 1_000 % 60;
-    let fraction = ms % 1_000;
+    /// The end of the year 9999, after which formatting fails.
+    const MS_MAX: u64 = 253_402_300_799_999;
 
-    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:03}Z")
-}
-
-/// The year, month and day that lie this many days after 1970-01-01.
-fn calendar_date(mut days: u64) -> (u64, u64, u64) {
-    let leap_days = |year: u64| {
-        let is_leap =
-            year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        u64::from(is_leap)
-    };
-
-    let mut year = 1970;
-    while days >= 365 + leap_days(year) {
-        days -= 365 + leap_days(year);
-        year += 1;
-    }
-
-    let mut month = 1;
-    for month_days in [31, 28 + leap_days(year), 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if days < month_days {
-            break;
-        }
-        days -= month_days;
-        month += 1;
-    }
-    (year, month, days + 1)
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let mut padded = [0; 4];
-        padded[1..=chunk.len()].copy_from_slice(chunk);
-        let bits = u32::from_be_bytes(padded) as usize;
-
-        for shift in [18, 12, 6, 0].into_iter().take(chunk.len() + 1) {
-            text.push(char::from(DIGITS[(bits >> shift) & 63]));
-        }
-        text.push_str(&"=".repeat(3 - chunk.len()));
-    }
-    text
-}
-
-#[cfg(all(test, feature = "_http"))]
-mod tests {
-    use ::base64::prelude::{BASE64_STANDARD, Engine as _};
-
-    use super::*;
-
-    #[test]
-    fn timestamps_equal_those_of_humantime() {
-        for step in 0..80_000 {
-            let time = SystemTime::UNIX_EPOCH + Duration::from_millis(step * 80_000_007);
-            assert_eq!(
-                rfc3339(time),
-                humantime::format_rfc3339_millis(time).to_string()
-            );
-        }
-    }
-
-    #[test]
-    fn base64_equals_that_of_the_crate() {
-        let bytes = Vec::from_iter(0..=255);
-        for start in 0..=bytes.len() {
-            assert_eq!(
-                base64(&bytes[start..]),
-                BASE64_STANDARD.encode(&bytes[start..])
-            );
-        }
-    }
+    let since_epoch = Duration::from_millis(unix_ms(time).min(MS_MAX));
+    humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + since_epoch).to_string()
 }

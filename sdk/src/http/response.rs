@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 
 use super::request::find_header;
-use super::{HttpError, OutgoingRequest, date};
+use super::{HttpError, OutgoingRequest};
 use crate::host;
 
 /// How much of a failed response's body an error quotes.
@@ -100,9 +100,12 @@ impl Response {
             return Some(Duration::from_secs(seconds.into()));
         }
 
-        let now = host::now();
-        let retry_at = date::parse(value, now)?;
-        Some(retry_at.duration_since(now).unwrap_or(Duration::ZERO))
+        let retry_at = httpdate::parse_http_date(value).ok()?;
+        Some(
+            retry_at
+                .duration_since(host::now())
+                .unwrap_or(Duration::ZERO),
+        )
     }
 
     /// Returns the response if its status is 200 to 299.
