@@ -65,6 +65,8 @@ const RECEIPT_CHECKS: [&str; 2] = [
 ///
 /// Fewer statements cost the server more: `DISCARD ALL` drops the named statements, a `DO` block is
 /// compiled each time, and a query for leftovers takes longer than these six.
+///
+/// Every transaction needs them, because a trigger or a function can leave a setting, a lock or a cursor for the next job.
 const RESETS: [&str; 6] = [
     "reset all",
     "reset session authorization",
@@ -211,6 +213,9 @@ impl PostgresConnection {
     }
 
     /// Begins a transaction. While that is open, also after an error, a pooler keeps to one server connection.
+    ///
+    /// Even a statement with `autocommit` gets a transaction. That fixes its isolation level, and undoes a write
+    /// whose rows exceed a limit.
     pub(super) fn begin_steps(
         &mut self,
         mode: TransactionAccessMode,

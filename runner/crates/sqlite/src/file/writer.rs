@@ -4,6 +4,9 @@
 //! call rolls back only its own work. If the first fails, the transaction ends. After the commit, all calls are
 //! answered. Calls whose callers have given up are skipped. The writer survives any error or panic of a call: without
 //! the writer, the runner would stop.
+//!
+//! The writer waits for each `fsync` itself. With a separate thread for that, a power cut after a failed `fsync` could
+//! lose jobs that were acknowledged later.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -3,6 +3,8 @@
 //! A file is read twice, first to check every line. So nothing is enqueued from a file with a mistake, and it need not
 //! fit into memory. A pipe is enqueued while it is read. After an error the command prints the last enqueued line, and
 //! `--from-line` continues after it.
+//!
+//! Sorting the lines by kind would be faster with many kinds, but after an error the enqueued lines would have gaps.
 
 use std::collections::BTreeSet;
 use std::fs::File;
