@@ -428,7 +428,7 @@ fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
     ] {
         assert!(notices.contains(part), "{part}");
     }
-    assert!(!notices.contains("\ncriterion v"), "only benchmarks use it");
+    assert!(!notices.contains("\nwasm-smith v"), "only tests use it");
     let unit = fs::read_to_string(at("usr/lib/systemd/system/hourhand.service")).expect("a unit");
     assert!(
         unit.contains("\nExecStart=/usr/bin/hourhand run\n"),

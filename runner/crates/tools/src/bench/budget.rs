@@ -1,7 +1,6 @@
 //! The performance budget: a minimum and a target for each figure.
 //!
 //! It assumes two cores, the Redis server on the same machine, a no-op SDK handler, 150-byte payloads and `appendfsync everysec`.
-//! The sandbox alone and an idle runner have separate benchmarks.
 
 use hourhand_sqlite::Durability;
 use serde::{Serialize, Serializer};
