@@ -39,7 +39,7 @@ hourhand() {
 }
 version=$(hourhand --version) || fail "$binary doesn't run: expected a binary for $architecture"
 version=$(echo "$version" | cut -d' ' -f2)
-# dpkg sorts 0.6.0-rc.1 after 0.6.0, and 0.6.0~rc.1 before it. The file keeps the hyphen, because GitHub renames a file with a tilde.
+# dpkg sorts 0.7.0-rc.1 after 0.7.0, and 0.7.0~rc.1 before it. The file keeps the hyphen, because GitHub renames a file with a tilde.
 deb_version=$(echo "$version" | tr - '~')
 glibc=$("${cross}objdump" -T "$binary" | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -uV | tail -1)
 [ "$(printf '%s\n' "$glibc" "$newest_glibc" | sort -V | tail -1)" = "$newest_glibc" ] ||

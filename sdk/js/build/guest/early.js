@@ -3,7 +3,7 @@ import { current, imports, needJob } from "./job.js";
 import { caller } from "./stack.js";
 
 /** A runner names it if it refuses a module of a newer SDK. */
-const SDK_VERSION = "0.6.0";
+const SDK_VERSION = "0.7.0";
 /** A stack takes time, and a loop may draw a million numbers. */
 const TRACED_CALLS_MAX = 1000;
 export const ZONE = { assumed: ["UTC", "Etc/UTC"], remedy: "Date is always in UTC, so remove TZ and pass `timeZone`" };

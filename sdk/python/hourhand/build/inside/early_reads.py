@@ -16,7 +16,7 @@ from . import local_time, patches
 from .boot import PACKAGES, is_project_file
 
 # A runner names it if it refuses a module of a newer SDK.
-SDK_VERSION = "0.6.0"
+SDK_VERSION = "0.7.0"
 SHARED = "during the build, so all jobs get the same value"
 
 
