@@ -72,16 +72,6 @@ const TAKEN: &[(&str, &str, &str)] = &[
     ("0 0 8 ? * */2 *", "0 0 8 ? * SUN,TUE,THU,SAT", ""),
     ("0 0 8 ? * 6-3/2 *", "0 0 8 ? * SUN,FRI,TUE", ""),
     (
-        "0 8 */1 * MON",
-        "0 8 */1 * MON",
-        "either of them, unlike in Kubernetes.",
-    ),
-    (
-        "0 8 1 * */1",
-        "0 8 1 * */1",
-        "either of them, unlike in Kubernetes.",
-    ),
-    (
         "0 0 8 31W * ?",
         "0 0 8 31W * ?",
         "as in Quartz and unlike in Spring",
@@ -150,6 +140,16 @@ const REFUSED: &[(&str, &str, &str)] = &[
         "cron(0 8 ? * 2 3000)",
         "UTC",
         "year: expected 1970 to 2199, got \"3000\"",
+    ),
+    (
+        "0 8 */1 * MON",
+        "UTC",
+        "write a plain * for the field that doesn't matter",
+    ),
+    (
+        "0 0 8 1 * */1",
+        "UTC",
+        "write a plain * for the field that doesn't matter",
     ),
     ("cron(0 8 1 * 2 *)", "UTC", "got values for both"),
     (

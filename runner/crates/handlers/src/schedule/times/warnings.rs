@@ -55,14 +55,21 @@ warnings.extend(uneven_step_warnings(&fields));
         warnings
     }
 
-    /// Describes a weekday's number that means another day in Quartz. New input with one is refused, but a stored
+    /// Describes a weekday that means other days in Quartz or Kubernetes. New input with one is refused, but a stored
     /// schedule keeps firing.
     pub fn ambiguous_weekday(&self) -> Option<String> {
-        let fields: Vec<&str> = self.text.split_whitespace().collect();
-        if fields.len() <= WEEKDAY {
+        let RecurrenceRule::Cron(pattern) = &self.rule else {
             return None;
+        };
+
+        let fields: Vec<&str> = self.text.split_whitespace().collect();
+        match fields[..] {
+            [_, _, day, _, weekday] => star_conflict(pattern, day, weekday),
+            [_, _, _, day, _, weekday, ..] => {
+                star_conflict(pattern, day, weekday).or_else(|| quartz_weekday_conflict(&fields))
+            }
+            _ => None,
         }
-        quartz_weekday_conflict(&fields)
     }
 
     /// The warning for a single time without an offset, if a clock change skips or repeats it.
@@ -159,23 +166,35 @@ warnings.extend(uneven_step_warnings(&fields));
     }
 }
 
+fn matches_day_or_weekday(pattern: &CronPattern) -> bool {
+    let parts = &pattern.cron.pattern;
+    !parts.is_dom_wildcard() && !parts.is_dow_wildcard() && !parts.matches_dom_and_dow()
+}
+
+/// Other schedulers take a step of 1, or a star in a list, for a plain star.
+fn star_conflict(pattern: &CronPattern, day: &str, weekday: &str) -> Option<String> {
+    let mut entries = day.split(',').chain(weekday.split(','));
+    let has_star_entry = entries.any(|entry| matches!(entry, "*" | "*/1"));
+
+    (has_star_entry && matches_day_or_weekday(pattern)).then(|| {
+        format!("the day {day} with the weekday {weekday} means every day here, unlike in Kubernetes: write a plain * for the field that doesn't matter")
+    })
+}
+
 fn day_or_weekday_warning(
     pattern: &CronPattern,
     fields: &[&str],
     has_seconds: bool,
 ) -> Option<String> {
-    let parts = &pattern.cron.pattern;
-    if parts.is_dom_wildcard() || parts.is_dow_wildcard() || parts.matches_dom_and_dow() {
+    if !matches_day_or_weekday(pattern) {
         return None;
     }
+    if let Some(conflict) = star_conflict(pattern, fields[DAY], fields[WEEKDAY]) {
+        return Some(conflict);
+    }
 
-    // Kubernetes takes a step of 1 for a plain star.
-    let mut entries = fields[DAY].split(',').chain(fields[WEEKDAY].split(','));
-    let has_star_entry = entries.any(|entry| matches!(entry, "*" | "*/1"));
     let unlike = if has_seconds {
         ", unlike in Spring"
-    } else if has_star_entry {
-        ", unlike in Kubernetes"
     } else if fields[DAY].starts_with('*') || fields[WEEKDAY].starts_with('*') {
         ", as in Kubernetes and unlike in a crontab"
     } else {
