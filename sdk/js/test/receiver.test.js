@@ -6,6 +6,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
+import { DatabaseSync } from "node:sqlite";
 import { buffer, json, text } from "node:stream/consumers";
 import { test } from "node:test";
 import { format } from "node:util";
@@ -241,6 +242,32 @@ test("firstTime reads each library's result, and rejects one without a count", a
   await assert.rejects(firstTime({ totalCount: 0 }), /firstTime: .*got a pool/);
   for (const key of ["inTransaction", "isTransaction"])
     await assert.rejects(firstTime({ prepare: assert.fail, exec: assert.fail, [key]: false }), /open transaction/);
+});
+
+test("firstTime fails the job if it finds the row of its own attempt", async () => {
+  using database = new DatabaseSync(":memory:");
+  using otherDatabase = new DatabaseSync(":memory:");
+  for (const db of [database, otherDatabase]) db.exec("create table hourhand_received (id primary key, received_ms)");
+
+  const { receiver, send } = receiverOf((endings, job) =>
+    endings.map((ending) => {
+      const db = ending === "commit elsewhere" ? otherDatabase : database;
+      db.exec("begin");
+      try {
+        return job.firstTime(db);
+      } finally {
+        db.exec(ending === "rollback" ? "rollback" : "commit");
+      }
+    }),
+  );
+
+  assert.match(await send({ payload: ["commit", "commit"] }), /^422 permanent .*expected one call in a job/);
+  await assert.rejects(receiver.run("a", ["commit", "commit"]), Permanent);
+
+  const repeated = { webhookId: "repeated" };
+  assert.deepEqual(await receiver.run("a", ["rollback", "commit"], repeated), [true, true]);
+  assert.deepEqual(await receiver.run("a", ["rollback", "commit"], repeated), [false, false]);
+  assert.deepEqual(await receiver.run("a", ["commit", "commit elsewhere"]), [true, true]);
 });
 
 test("the command finds a receiver from another copy of the package", async (t) => {

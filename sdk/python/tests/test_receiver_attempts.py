@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -25,6 +26,7 @@ from sqlalchemy import create_engine, select, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 from test_receiver import ENV, Post, outcome, post, to_asgi  # noqa: F401
 
+from hourhand import Permanent
 from hourhand.receiver import ReceivedJob, Receiver
 from hourhand.testing import FakeClient
 
@@ -163,6 +165,31 @@ def test_a_failed_attempt_leaves_no_transaction(jobs: Receiver, post: Post, data
     assert post(signed("a", id="y")).status_code == 200
     assert post(signed("a", id="x")).status_code == 200
     assert credits(database) == ["y", "x"]
+
+
+def test_first_time_fails_the_job_if_it_finds_the_row_of_its_own_attempt(
+    jobs: Receiver, post: Post, database: Path
+) -> None:
+    other_database = shutil.copy(database, database.with_name("other"))
+
+    @jobs.handler("a")
+    def _(endings: list[str], job: ReceivedJob) -> list[bool]:
+        firsts: list[bool] = []
+        for ending in endings:
+            with closing(sqlite3.connect(other_database if ending == "commit elsewhere" else database)) as db:
+                firsts.append(job.first_time(db))
+                if ending != "rollback":
+                    db.commit()
+        return firsts
+
+    answer = post(signed("a", '"payload":["commit", "commit"]'))
+    assert outcome(answer).startswith("422 permanent first_time: expected one call in a job")
+    with pytest.raises(Permanent, match="one job for each transaction"):
+        jobs.run("a", ["commit", "commit"])
+
+    assert jobs.run("a", ["rollback", "commit"], id="repeated") == [True, True]
+    assert jobs.run("a", ["rollback", "commit"], id="repeated") == [False, False]
+    assert jobs.run("a", ["commit", "commit elsewhere"]) == [True, True]
 
 
 def test_no_job_commits_what_another_left_in_its_session(jobs: Receiver, post: Post, database: Path) -> None:

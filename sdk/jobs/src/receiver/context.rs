@@ -102,6 +102,7 @@ impl JobContext {
     ///
     /// **Run it in the transaction of your writes**, and skip those if it affects no row. A retry then finds both the
     /// row and your writes, or neither. On a pool, it would commit at once, and a retry would skip work that has failed.
+    /// Use it in only one transaction of a job, because a second transaction would find the row and skip its writes.
     ///
     /// `hourhand database schema postgres --table received` prints the table, which is the same on all databases.
     pub fn first_time(&self, dialect: Dialect) -> FirstTime {

@@ -1,16 +1,34 @@
 // The second argument of a received job's function.
 /** @import { ReceivedJob } from "../../types/receiver.js" */
 import { after, isSqlite, runnerOf } from "../client/connections.js";
+import { Permanent } from "../errors.js";
 import { wrong } from "../values.js";
 
 /** @type {(fields: Omit<ReceivedJob, "isLastAttempt" | "firstTime">) => ReceivedJob} */
 export function jobOf(fields) {
   const isLastAttempt = fields.attempt >= fields.maxAttempts;
-  return { ...fields, isLastAttempt, firstTime: firstTime.bind(null, fields.webhookId) };
+  return { ...fields, isLastAttempt, firstTime: firstTimeOfAttempt(fields.webhookId) };
+}
+
+/** @type {(webhookId: string) => (db: any, dialect?: "mysql") => any} */
+function firstTimeOfAttempt(webhookId) {
+  let hasInserted = false;
+  return (db, dialect) =>
+    after(insertRecord(webhookId, db, dialect), (isFirst) => {
+      if (!isFirst && hasInserted) {
+        // A retry would get false from both calls, and complete without the writes that follow the second.
+        throw new Permanent(
+          "firstTime: expected one call in a job, got a second, which would skip its writes. " +
+            "Write in one transaction with one call, or use one job for each transaction",
+        );
+      }
+      hasInserted ||= isFirst;
+      return isFirst;
+    });
 }
 
 /** @type {(webhookId: string, db: any, dialect?: "mysql") => any} */
-function firstTime(webhookId, db, dialect) {
+function insertRecord(webhookId, db, dialect) {
   if (dialect !== undefined && dialect !== "mysql") throw wrong("dialect of firstTime", '"mysql" or none', dialect);
   const run = runnerOf(db, "firstTime");
   // After the argument, in turn: mysql2, Knex.

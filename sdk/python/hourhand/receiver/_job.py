@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 
+from .._failures import Permanent
 from .._rules import require
 from ..client._driver import Driver
 from ._transactions import current_transactions
@@ -30,7 +31,10 @@ class ReceivedJob:
     traceparent: str | None = None
 
     def first_time(self, connection: object) -> bool:
-        """Records the job in the connection's transaction. False if an earlier run has committed that record."""
+        """Records the job in the connection's transaction. False if an earlier run has committed that record.
+
+        Raises `Permanent` if it finds the record after an earlier call of this attempt has inserted it.
+        """
         driver = Driver(connection)
         with _transaction_probe(driver) as (save, release):
             driver.execute(save)
@@ -51,9 +55,21 @@ class ReceivedJob:
             raise RuntimeError(
                 f"first_time: expected a row count of 0 or 1, got {count}. Call it outside of a pipeline"
             )
-        if count == 1 and (transactions := current_transactions.get(None)):
+
+        is_first = count == 1
+        transactions = current_transactions.get(None)
+        if transactions is None:
+            return is_first
+
+        if is_first:
             transactions.recorded(driver, self.webhook_id, is_async)
-        return count == 1
+        elif transactions.has_recorded():
+            # A retry would get false from both calls, and complete without the writes that follow the second.
+            raise Permanent(
+                "first_time: expected one call in a job, got a second, which would skip its writes. "
+                "Write in one transaction with one call, or use one job for each transaction"
+            )
+        return is_first
 
     def _insertion(self, driver: Driver) -> tuple[str, str, int]:
         row = "into hourhand_received (id, received_ms) values ({}, {})"

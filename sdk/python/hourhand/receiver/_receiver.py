@@ -17,6 +17,7 @@ from ._job import ReceivedJob
 from ._protocol import completion, signing_keys
 from ._server import LISTEN, serve
 from ._slots import Slots
+from ._transactions import Transactions, current_transactions
 
 SLOTS = 8
 _HARD_LIMIT_VARIABLE = "HOURHAND_HARD_LIMIT"
@@ -86,7 +87,14 @@ class Receiver:
         fields = {"queue": kind, "webhook_id": hashlib.sha256(f"{kind} {id}".encode()).hexdigest(), **fields}
         job = ReceivedJob(kind=kind, id=id, **fields)
 
-        result = Attempt(job, loop).call(self._find(kind), payload_bytes(payload))
+        attempt = Attempt(job, loop)
+        # With this, a test also fails at a second call of `first_time`.
+        token = current_transactions.set(Transactions(attempt.owns_session))
+        try:
+            result = attempt.call(self._find(kind), payload_bytes(payload))
+        finally:
+            current_transactions.reset(token)
+
         completion(job, result)
         return result
 

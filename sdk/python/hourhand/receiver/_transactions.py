@@ -55,6 +55,9 @@ class Transactions:
         else:
             self._recording_drivers.append((driver, webhook_id, is_async))
 
+    def has_recorded(self) -> bool:
+        return bool(self._recording_transactions or self._recording_drivers)
+
     def has_uncommitted_record(self) -> bool:
         return any(transaction.is_active for transaction in self._recording_transactions)
 
