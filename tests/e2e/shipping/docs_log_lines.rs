@@ -317,6 +317,7 @@ fn every_check_of_the_doctor_is_explained() {
         "doctor/directories.rs",
         "doctor/outboxes.rs",
         "doctor/releases.rs",
+        "doctor/upgrade.rs",
     ] {
         let source = sources
             .iter()

@@ -6,6 +6,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::released::{FIFTH, FOURTH};
 use hourhand_harness::waiting::eventually;
 
+mod doctor;
 mod fifth;
 mod first;
 mod fourth;

@@ -37,7 +37,7 @@ pub fn open_store_even_if_empty(settings: &StoreSettings) -> Result<Arc<dyn Stor
     open(settings, options)
 }
 
-/// Like [`open_store_even_if_empty`], but also accepts a Redis that needs a migration. Only its server can be examined.
+/// Like [`open_store_even_if_empty`], but also accepts a Redis that needs a migration. Its jobs can't be read.
 ///
 /// # Errors
 /// As [`open_store`].
@@ -48,6 +48,23 @@ pub fn open_older_store(settings: &StoreSettings) -> Result<Arc<dyn Store>, Stor
         ..redis_options(settings)
     };
     open(settings, options)
+}
+
+/// Copies the configured store, whose `file` needs a migration, and opens the copy. Runners may still work on the original.
+///
+/// # Errors
+/// When the copy cannot be written or migrated.
+pub fn open_migrated_copy(
+    settings: &StoreSettings,
+    file: &Path,
+    copy: &Path,
+) -> Result<Arc<dyn Store>, StoreError> {
+    hourhand_sqlite::copy_without_runners(file, copy)?;
+    Ok(Arc::new(SqliteStore::open(
+        copy,
+        &settings.namespace,
+        SqliteOptions::default(),
+    )?))
 }
 
 /// The migration of the configured store, which is in Redis.

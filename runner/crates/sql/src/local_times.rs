@@ -9,7 +9,7 @@ const MARK: &str = "local ";
 const TIME_TYPES: [&str; 3] = ["datetime", "timestamp", "timestamptz"];
 
 /// Whether this time zone of a session is UTC.
-pub(crate) fn names_utc(zone: &str) -> bool {
+pub fn names_utc(zone: &str) -> bool {
     let name = zone.strip_prefix("Etc/").unwrap_or(zone);
     ["+00:00", "-00:00", "UTC", "GMT"]
         .iter()

@@ -105,6 +105,9 @@ impl UrlSource {
 }
 
 impl DatabaseSettings {
+    /// The default of [`Self::idle_timeout`].
+    pub const IDLE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+
     /// The defaults.
     pub fn new(name: Name, url: UrlSource) -> Self {
         Self {
@@ -113,7 +116,7 @@ impl DatabaseSettings {
             connections: None,
             receipts: true,
             keep_receipts: Duration::from_secs(2 * 86_400),
-            idle_timeout: Duration::from_secs(10),
+            idle_timeout: Self::IDLE_TIMEOUT_DEFAULT,
             time_zone: None,
             outbox: None,
         }

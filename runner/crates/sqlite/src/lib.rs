@@ -33,7 +33,7 @@ use hourhand_store::{IdRetention, Store, StoreError};
 
 pub use self::file::closing::close_all_stores;
 use self::file::database::{NeedsFsync, StoreDatabase};
-pub use self::file::open::{copy_if_older, is_older};
+pub use self::file::open::{copy_if_older, copy_without_runners, is_older};
 use self::file::tx::IDENTITY_LENGTH;
 use self::file::{errors, files};
 use self::work::prune;

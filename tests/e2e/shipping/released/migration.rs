@@ -16,7 +16,7 @@ use super::programs::{ENQUEUE_SCRIPT, enqueue_by_script};
 const REMEDY: &str = "`hourhand store migrate`";
 const SEQUENCE: &str = "hourhand:{0}:seq";
 
-fn server(restored: &RestoredStore) -> &RedisServer {
+pub(super) fn server(restored: &RestoredStore) -> &RedisServer {
     match &restored.store {
         TestStore::Redis(server) => server,
         TestStore::Sqlite(_) => panic!("a Redis"),
@@ -24,7 +24,7 @@ fn server(restored: &RestoredStore) -> &RedisServer {
 }
 
 /// How many writes the server has made.
-fn writes(server: &RedisServer) -> String {
+pub(super) fn writes(server: &RedisServer) -> String {
     let info: String = redis::cmd("INFO")
         .arg("persistence")
         .query(&mut server.client())

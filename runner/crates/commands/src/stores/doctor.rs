@@ -1,12 +1,13 @@
 //! `doctor`: checks the data in the store, its server and the application's databases, and repairs damage in the store.
 //! With `--smoke` it checks that a job runs on time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag_error};
-use hourhand_config::setup;
+use hourhand_config::StoreSettings;
 use hourhand_core::names::Name;
 use hourhand_fleet::delay::ProblemCause;
 use hourhand_monitor::verdict::{EXPIRED_MIN, FleetProblem, FleetProblemCategory};
@@ -21,6 +22,7 @@ use serde::Serialize;
 
 use self::databases::DatabaseCheckOut;
 use self::smoke::SmokeTestOut;
+use self::upgrade::OlderStore;
 use crate::context::CommandContext;
 use crate::print::output::{StdoutPrinter, escape_line, print_note};
 use crate::print::problems::FleetProblemsOut;
@@ -33,6 +35,7 @@ mod releases;
 mod report;
 mod smoke;
 mod unserved;
+mod upgrade;
 
 /// Maximum number of quarantined entries that are printed.
 const QUARANTINED_SHOWN_MAX: usize = 20;
@@ -102,6 +105,11 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
         .map_err(|error| flag_error("--within", error))?
         .unwrap_or(SMOKE_TIMEOUT_MS);
 
+    let settings = StoreSettings::resolve(&context.layers)?;
+    if let Some(older) = OlderStore::copy_of_file(&settings)? {
+        return upgrade::run(context, args, older).await;
+    }
+
     // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely
     // not the one that the runners use.
     let may_be_new = args.smoke == Some(None) && context.layers.find("store").is_some();
@@ -110,15 +118,21 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
     } else {
         context.open_store_to_examine()
     };
-    let examined = match store {
-        Ok(store) => examine_store(context, &*store, args.repair)
-            .await
-            .map(|found| (store, found)),
-        Err(error) => Err(error),
+    let examined = match &store {
+        Ok(store) => match store.examine().await {
+            Err(error) if error.is_caused_by(StoreErrorCause::OlderFormat) => {
+                return upgrade::run(context, args, OlderStore::redis(&settings)?).await;
+            }
+            server => examine_data(&**store, server, args.repair)
+                .await
+                .map(|found| (Arc::clone(store), found)),
+        },
+        Err(error) => Err(error.clone()),
     };
 
     // The databases are checked and reported even if the store has failed.
-    let (databases, mut database_findings) = databases::check_all(context).await;
+    let (databases, mut database_findings) =
+        databases::check_all(context, store.as_deref().ok()).await;
     let (store, (server, data_findings)) = match examined {
         Ok(examined) => examined,
         Err(error) if databases.is_empty() => return Err(error),
@@ -182,12 +196,18 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
     }
     print_report(context, &out, report::print);
 
+    Ok(exit_code(args, &out, has_strict_problem))
+}
+
+fn exit_code(args: &DoctorArgs, out: &DoctorReportOut, has_strict_problem: bool) -> ExitCode {
     let has_error = out.items.iter().any(DoctorFinding::is_open_error);
     let has_strict_failure = has_strict_problem || out.items.iter().any(is_strict_warning);
+
     if has_error || (args.strict && has_strict_failure) {
-        return Ok(ExitCode::Failed);
+        ExitCode::Failed
+    } else {
+        ExitCode::Done
     }
-    Ok(ExitCode::Done)
 }
 
 fn print_damage_summary(findings: &[DoctorFinding], repair: bool) {
@@ -215,8 +235,13 @@ fn is_strict_warning(finding: &DoctorFinding) -> bool {
     .contains(&finding.check);
     // The doctor may run on another machine, or as another user, than the runners.
     let is_about_this_machine = directories::CHECKS.contains(&finding.check);
+    // A script may run the doctor before the runner that migrates an embedded store.
+    let is_about_upgrade = [upgrade::CHECK, "layout"].contains(&finding.check);
 
-    finding.severity == FindingSeverity::Warning && !is_about_backlog && !is_about_this_machine
+    finding.severity == FindingSeverity::Warning
+        && !is_about_backlog
+        && !is_about_this_machine
+        && !is_about_upgrade
 }
 
 /// Whether a problem makes `--strict` fail.
@@ -250,17 +275,14 @@ fn print_report(
     }
 }
 
-/// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
-async fn examine_store(
-    context: &CommandContext,
+/// Checks the data, after the server. A command that the server refuses may explain why the data cannot be read.
+async fn examine_data(
     store: &dyn Store,
+    server: Result<StoreDiagnostics, StoreError>,
     repair: bool,
 ) -> Result<(StoreDiagnostics, Vec<DoctorFinding>), ActionError> {
-    let (mut server, refusal) = match store.examine().await {
+    let (mut server, refusal) = match server {
         Ok(examination) => (examination, None),
-        Err(error) if error.is_caused_by(StoreErrorCause::OlderFormat) => {
-            return Ok((examine_older_store(context, &error).await?, Vec::new()));
-        }
         // The check of the data may show why the server refused, and whether that can be repaired.
         Err(error @ StoreError::Refused { .. }) => (StoreDiagnostics::default(), Some(error)),
         Err(error) => return Err(error.into()),
@@ -297,24 +319,6 @@ async fn examine_store(
             Ok((server, Vec::new()))
         }
     }
-}
-
-/// Examines the server of a store whose data needs a migration.
-async fn examine_older_store(
-    context: &CommandContext,
-    error: &StoreError,
-) -> Result<StoreDiagnostics, ActionError> {
-    let store = setup::open_older_store(&context.settings_of_existing_store()?)?;
-    let mut server = store.examine().await?;
-
-    server.findings.push(DoctorFinding::around(
-        "layout",
-        FindingSeverity::Error,
-        store.describe(),
-        "its jobs can't be checked before the migration".to_owned(),
-        error.text().to_owned(),
-    ));
-    Ok(server)
 }
 
 /// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.

@@ -9,7 +9,7 @@ use super::own_statements::PostgresSettingScope;
 use super::pipeline::{SqlPipelineStep, SqlPipelineStepRole};
 use crate::driver::DriverQuery;
 use crate::relay::{RelayFrame, RelayedQuery, RelayedSettings};
-use crate::{SqlDialect, Statement, tokens};
+use crate::{SqlDialect, Statement};
 
 /// The statements for one of the runner's savepoints.
 pub(crate) struct Savepoint {

@@ -108,12 +108,12 @@ fn try_open(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> 
     Ok(connection)
 }
 
-/// Whether opening this store would migrate it.
+/// Whether this is the store of an earlier version. An empty file isn't.
 ///
 /// # Errors
 /// As for opening it.
 pub fn is_older(path: &Path) -> Result<bool, StoreError> {
-    Ok(open_if_older(path)?.is_some())
+    Ok(open_if_older(path)?.is_some_and(|(_, version)| version > 0))
 }
 
 /// Copies a store that opening it would migrate, and leaves it as it is. Returns whether it is such a store.
@@ -121,7 +121,7 @@ pub fn is_older(path: &Path) -> Result<bool, StoreError> {
 /// # Errors
 /// As for opening it, and when the copy can't be written.
 pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
-    let Some(connection) = open_if_older(path)? else {
+    let Some((connection, _)) = open_if_older(path)? else {
         return Ok(false);
     };
 
@@ -131,8 +131,19 @@ pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
     Ok(true)
 }
 
-/// Opens a store of an earlier version, and leaves it as it is.
-fn open_if_older(path: &Path) -> Result<Option<Connection>, StoreError> {
+/// Like [`copy_if_older`], but the copy can be migrated while runners work on the original.
+///
+/// # Errors
+/// As for [`copy_if_older`].
+pub fn copy_without_runners(path: &Path, copy: &Path) -> Result<(), StoreError> {
+    copy_if_older(path, copy)?;
+    Connection::open(copy)
+        .and_then(|connection| connection.execute_batch("DELETE FROM sessions"))
+        .map_err(|error| store_error(&error, copy))
+}
+
+/// Opens a store that needs a migration, and leaves it as it is. Returns its version too.
+fn open_if_older(path: &Path) -> Result<Option<(Connection, usize)>, StoreError> {
     let fail = |error: rusqlite::Error| read_error(&error, path);
     let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let has_wal = file_size(&companion_path(path, "-wal")) > 0;
@@ -145,7 +156,7 @@ fn open_if_older(path: &Path) -> Result<Option<Connection>, StoreError> {
         .map_err(fail)?;
 
     let version = schema_version(&connection, path, APPLICATION_ID, MIGRATIONS.len())?;
-    Ok((version < MIGRATIONS.len()).then_some(connection))
+    Ok((version < MIGRATIONS.len()).then_some((connection, version)))
 }
 
 /// Converts the error of a read while the store is opened. SQLite reports a short read only if the write-ahead log was

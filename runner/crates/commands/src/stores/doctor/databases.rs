@@ -10,7 +10,7 @@ use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, RuntimeOperatorSetti
 use hourhand_sql::{
     DatabaseAccess, DatabaseRegistry, DatabaseSettings, DatabaseUrl, SessionTimeZone, UrlSource,
 };
-use hourhand_store::{DoctorFinding, FindingSeverity};
+use hourhand_store::{DoctorFinding, FindingSeverity, Store};
 use hourhand_util::phrases::abbreviated_list;
 use hourhand_util::{file, text};
 use serde::Serialize;
@@ -37,12 +37,13 @@ pub(super) struct DatabaseCheckOut {
 /// Connects to all databases of the settings at once.
 pub(super) async fn check_all(
     context: &CommandContext,
+    store: Option<&dyn Store>,
 ) -> (Vec<DatabaseCheckOut>, Vec<DoctorFinding>) {
     let all = &context.layers.operator().databases;
     let (granted, mut findings) = if all.is_empty() {
         Default::default()
     } else {
-        granted_access(context, read_manifests(context).await)
+        granted_access(context, read_manifests(context, store).await)
     };
 
     let mut tasks = Vec::new();
@@ -196,14 +197,15 @@ async fn check_access(
 
 /// The TOML files of the handlers directory or of the current release, each with its name. Other checks report a store that
 /// is unavailable.
-async fn read_manifests(context: &CommandContext) -> Vec<(String, Vec<u8>)> {
+async fn read_manifests(
+    context: &CommandContext,
+    store: Option<&dyn Store>,
+) -> Vec<(String, Vec<u8>)> {
     if DeploySettings::resolve(&context.layers).is_ok_and(|deploy| deploy.is_from_store()) {
-        let Ok(store) = context.open_store() else {
+        let Some(store) = store else {
             return Vec::new();
         };
-        return released::current_manifests(&*store)
-            .await
-            .unwrap_or_default();
+        return released::current_manifests(store).await.unwrap_or_default();
     }
 
     let Ok(HandlerDirs { handlers: dir, .. }) =

@@ -1,0 +1,103 @@
+//! The doctor on a store that needs a migration. It changes nothing, and lists the changelog's upgrade steps that apply.
+
+mod installation;
+mod steps;
+
+use std::sync::Arc;
+
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_config::{StoreSettings, setup};
+use hourhand_store::{DoctorFinding, FindingSeverity, Store, StoreDiagnostics};
+use tempfile::TempDir;
+
+use self::installation::Installation;
+use super::{DoctorArgs, DoctorReportOut, databases, directories, exit_code, print_report, report};
+use crate::context::CommandContext;
+
+const CHECKS: [&str; 1] = ["upgrade"];
+pub(super) const CHECK: &str = CHECKS[0];
+
+/// A store of an earlier version, for reading.
+pub(super) struct OlderStore {
+    store: Arc<dyn Store>,
+    /// Opening an embedded store would migrate it, so `store` is a copy in this directory.
+    copy_dir: Option<TempDir>,
+}
+
+impl OlderStore {
+    /// `None` unless the settings name an embedded store of an earlier version.
+    pub(super) fn copy_of_file(settings: &StoreSettings) -> Result<Option<Self>, ActionError> {
+        let Some(file) = settings.url.file().filter(|file| file.exists()) else {
+            return Ok(None);
+        };
+        if !setup::is_older(file)? {
+            return Ok(None);
+        }
+
+        let dir = tempfile::tempdir().map_err(|error| {
+            ActionError::failed(format!(
+                "cannot make a directory for a copy of the store: {error}: set TMPDIR"
+            ))
+        })?;
+        let store = setup::open_migrated_copy(settings, file, &dir.path().join("copy.db"))?;
+        Ok(Some(Self {
+            store,
+            copy_dir: Some(dir),
+        }))
+    }
+
+    /// Only its server and its records can be read, and not its jobs.
+    pub(super) fn redis(settings: &StoreSettings) -> Result<Self, ActionError> {
+        Ok(Self {
+            store: setup::open_older_store(settings)?,
+            copy_dir: None,
+        })
+    }
+
+    fn is_redis(&self) -> bool {
+        self.copy_dir.is_none()
+    }
+}
+
+pub(super) async fn run(
+    context: &mut CommandContext,
+    args: &DoctorArgs,
+    older: OlderStore,
+) -> Result<ExitCode, ActionError> {
+    // The disk and the mode of a copy say nothing about the store.
+    let server = if older.is_redis() {
+        older.store.examine().await?
+    } else {
+        StoreDiagnostics::default()
+    };
+    let (databases, database_findings) = databases::check_all(context, Some(&*older.store)).await;
+
+    let mut out = DoctorReportOut::new(server.findings, server.facts, databases);
+    out.items.extend(database_findings);
+    out.items.extend(directories::check_all(context));
+
+    let installation = Installation::read(context, &*older.store, &out.items).await?;
+    out.items.extend(steps::findings(&installation));
+    out.items.push(layout_finding(args, &older));
+
+    print_report(context, &out, report::print_facts_and_findings);
+    Ok(exit_code(args, &out, false))
+}
+
+/// It is an error unless a runner can start as things are, and the doctor has done all that it was asked for.
+fn layout_finding(args: &DoctorArgs, older: &OlderStore) -> DoctorFinding {
+    let is_asked_to_write = args.repair || args.smoke.is_some();
+    let severity = if older.is_redis() || is_asked_to_write {
+        FindingSeverity::Error
+    } else {
+        FindingSeverity::Warning
+    };
+
+    DoctorFinding::around(
+        "layout",
+        severity,
+        "the store",
+        "it is of an earlier version, so the doctor has not checked, repaired or run its jobs",
+        "follow the upgrade steps, run `hourhand store migrate`, and run the doctor again",
+    )
+}
