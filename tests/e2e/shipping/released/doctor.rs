@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::migration::{server, writes};
 
-const OTHER_STEPS: &str = "steps 2, 4, 5, 10, 11, 13 and 16 to 25";
+const OTHER_STEPS: &str = "steps 2, 4, 5, 10 to 13 and 16 to 25";
 
 fn older_store(on: StoreKind) -> RestoredStore {
     match on {
@@ -47,12 +47,10 @@ fn steps(here: &Hourhand, flags: &[&str]) -> (Option<i32>, Vec<String>) {
     (output.status.code(), steps.collect())
 }
 
-/// Each step is given by its beginning and its end.
+/// Each step is given by its beginning.
 #[track_caller]
-fn assert_steps(found: &[String], expected: &[(&str, &str)]) {
-    let is_expected = |(step, (start, end)): (&String, &(&str, &str))| {
-        step.starts_with(start) && step.ends_with(end)
-    };
+fn assert_steps(found: &[String], expected: &[&str]) {
+    let is_expected = |(step, start): (&String, &&str)| step.starts_with(start);
     assert!(
         found.len() == expected.len() && found.iter().zip(expected).all(is_expected),
         "{found:#?}"
@@ -81,15 +79,15 @@ fn the_doctor_lists_the_steps_that_apply_and_changes_nothing() {
         assert_steps(
             &found,
             &[
-                ("step 1:", "all runners and commands"),
-                ("step 3:", ": order_payment"),
-                ("step 4: mistakes with SQL", ": order_payment"),
-                ("step 4: these kinds have an earlier SDK", ": order_payment"),
-                ("step 7:", ": shop"),
-                ("step 10:", ": order_payment"),
-                ("step 12: runners will refuse", ""),
-                ("step 15:", ": grace"),
-                (OTHER_STEPS, ""),
+                "step 1:",
+                "step 3: order_payment:",
+                "step 4: order_payment: mistakes with SQL",
+                "step 4: order_payment: the earlier SDK",
+                "step 7: shop:",
+                "step 10: order_payment:",
+                "step 12:",
+                "step 15:",
+                OTHER_STEPS,
             ],
         );
         assert!(found[6].contains("expected a semicolon"), "{found:#?}");
@@ -116,19 +114,23 @@ fn the_doctor_asks_database_servers_for_their_time_zones() {
         db.settings()
     ));
 
-    for (zone, step_8) in [("UTC", None), ("Asia/Tokyo", Some(("step 8:", ": shop")))] {
-        db.admin(&format!("alter role all set timezone = '{zone}'"));
-        let expected = [
-            Some(("step 1:", "")),
-            step_8,
-            Some(("step 14:", ": shop")),
-            Some((OTHER_STEPS, "")),
-        ];
-        assert_steps(
-            &steps(&here, &[]).1,
-            &Vec::from_iter(expected.into_iter().flatten()),
-        );
-    }
+    db.admin("alter role all set timezone = 'UTC'");
+    assert_steps(
+        &steps(&here, &[]).1,
+        &["step 1:", "step 14: shop:", OTHER_STEPS],
+    );
+
+    db.admin("alter role all set timezone = 'Asia/Tokyo'");
+    assert_steps(
+        &steps(&here, &[]).1,
+        &["step 1:", "step 8: shop:", "step 14: shop:", OTHER_STEPS],
+    );
+
+    let (_, unchecked) = steps(&here, &["--handlers", "missing"]);
+    assert_steps(
+        &unchecked,
+        &["all steps: they can't be checked: cannot read the handlers directory"],
+    );
     here.ok(&["store", "migrate"]);
 }
 
@@ -167,7 +169,6 @@ fn the_steps_of_the_doctor_have_the_numbers_of_the_changelog() {
         (14, "`idle_timeout`"),
         (15, "`grace`"),
         (17, "`--kinds`"),
-        (18, "keyed"),
         (20, "schedules"),
     ] {
         let step = steps

@@ -121,7 +121,7 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
     let examined = match &store {
         Ok(store) => match store.examine().await {
             Err(error) if error.is_caused_by(StoreErrorCause::OlderFormat) => {
-                return upgrade::run(context, args, OlderStore::redis(&settings)?).await;
+                return upgrade::run(context, args, OlderStore::redis(&settings, &error)?).await;
             }
             server => examine_data(&**store, server, args.repair)
                 .await

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::{StoreSettings, setup};
-use hourhand_store::{DoctorFinding, FindingSeverity, Store, StoreDiagnostics};
+use hourhand_store::{DoctorFinding, FindingSeverity, Store, StoreDiagnostics, StoreError};
 use tempfile::TempDir;
 
 use self::installation::Installation;
@@ -22,6 +22,8 @@ pub(super) struct OlderStore {
     store: Arc<dyn Store>,
     /// Opening an embedded store would migrate it, so `store` is a copy in this directory.
     copy_dir: Option<TempDir>,
+    /// How it gets today's format.
+    remedy: String,
 }
 
 impl OlderStore {
@@ -43,14 +45,19 @@ impl OlderStore {
         Ok(Some(Self {
             store,
             copy_dir: Some(dir),
+remedy: "follow the upgrade steps first, because any other command of this version migrates the file".to_owned(),
         }))
     }
 
     /// Only its server and its records can be read, and not its jobs.
-    pub(super) fn redis(settings: &StoreSettings) -> Result<Self, ActionError> {
+    pub(super) fn redis(
+        settings: &StoreSettings,
+        refusal: &StoreError,
+    ) -> Result<Self, ActionError> {
         Ok(Self {
             store: setup::open_older_store(settings)?,
             copy_dir: None,
+            remedy: refusal.text().to_owned(),
         })
     }
 
@@ -73,12 +80,18 @@ pub(super) async fn run(
     let (databases, database_findings) = databases::check_all(context, Some(&*older.store)).await;
 
     let mut out = DoctorReportOut::new(server.findings, server.facts, databases);
+    out.items.push(layout_finding(args, &older));
     out.items.extend(database_findings);
     out.items.extend(directories::check_all(context));
 
-    let installation = Installation::read(context, &*older.store, &out.items).await?;
-    out.items.extend(steps::findings(&installation));
-    out.items.push(layout_finding(args, &older));
+    match Installation::read(context, &*older.store, &out.items).await {
+        Ok(installation) => out.items.extend(steps::findings(&installation)),
+        Err(error) => out.items.push(steps::warning(
+            "all steps".to_owned(),
+            format!("they can't be checked: {error}"),
+            "remove this cause, and run the doctor again",
+        )),
+    }
 
     print_report(context, &out, report::print_facts_and_findings);
     Ok(exit_code(args, &out, false))
@@ -97,7 +110,7 @@ fn layout_finding(args: &DoctorArgs, older: &OlderStore) -> DoctorFinding {
         "layout",
         severity,
         "the store",
-        "it is of an earlier version, so the doctor has not checked, repaired or run its jobs",
-        "follow the upgrade steps, run `hourhand store migrate`, and run the doctor again",
+        "it needs a migration, so the doctor has not checked, repaired or run its jobs",
+        &older.remedy,
     )
 }

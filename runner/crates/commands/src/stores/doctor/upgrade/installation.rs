@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::releases::list;
 use hourhand_admin::operate::schedules;
-use hourhand_config::{DeploySettings, setup};
+use hourhand_config::{DeploySettings, StoreSettings, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::{
     HandlerRegistry, HandlerRegistryConfig, HandlerVersionCache, HandlersSnapshot,
@@ -18,7 +18,6 @@ use hourhand_web::api::access::tokens::TokenRecord;
 
 use crate::context::CommandContext;
 use crate::local::{load, released};
-use crate::print::output::print_note;
 
 /// The settings, the handlers and the store of a runner.
 pub(super) struct Installation {
@@ -31,8 +30,8 @@ pub(super) struct Installation {
     pub(super) tokens_without_kinds: Vec<Name>,
     /// The stored schedules whose weekday means other days in other schedulers.
     pub(super) ambiguous_schedules: Vec<Name>,
-    /// The names of the doctor's other checks that have found something.
-    pub(super) failed_checks: Vec<&'static str>,
+    /// The doctor's checks by which Redis can lose jobs, unless the settings accept that.
+    pub(super) lossy_redis_checks: Vec<String>,
 }
 
 pub(super) struct InstalledDatabase {
@@ -73,6 +72,15 @@ impl Installation {
             }
         }
 
+        let mut lossy_redis_checks = Vec::new();
+        if !StoreSettings::resolve(&context.layers)?.accept_lossy_redis {
+            let checks = findings.iter().map(|finding| finding.check);
+            let lossy =
+                checks.filter(|check| ["eviction", "persistence", "aof-replay"].contains(check));
+            lossy_redis_checks.extend(lossy.map(str::to_owned));
+            lossy_redis_checks.dedup();
+        }
+
         Ok(Self {
             handlers: load_handlers(context, store, &deploy).await?,
             serves_releases: deploy.is_from_store(),
@@ -80,7 +88,7 @@ impl Installation {
             databases,
             tokens_without_kinds,
             ambiguous_schedules,
-            failed_checks: findings.iter().map(|finding| finding.check).collect(),
+            lossy_redis_checks,
         })
     }
 }
@@ -139,13 +147,8 @@ async fn load_handlers(
         return Ok(registry.snapshot());
     }
 
-    if let Err(error) = setup::check_handlers_dir(&dirs.handlers) {
-        print_note(&format!(
-            "warning: the upgrade steps for handlers are not checked: {error:#}"
-        ));
-        return Ok(Arc::default());
-    }
-
+    setup::check_handlers_dir(&dirs.handlers)
+        .map_err(|error| ActionError::usage(format!("{error:#}")))?;
     config.versions = dirs
         .cache_dir
         .map(|cache| HandlerVersionCache::for_directory(&cache, &dirs.handlers).read_only());

@@ -10,7 +10,7 @@ use super::CHECK;
 use super::installation::{Installation, InstalledDatabase};
 
 /// The steps that concern, wholly or in part, what the doctor can't see.
-const OTHER_STEPS: &str = "steps 2, 4, 5, 10, 11, 13 and 16 to 25";
+const OTHER_STEPS: &str = "steps 2, 4, 5, 10 to 13 and 16 to 25";
 
 struct Step {
     number: u32,
@@ -31,7 +31,7 @@ pub(super) fn findings(installation: &Installation) -> Vec<DoctorFinding> {
 
     let mut findings = Vec::new();
     for step in steps {
-        let message = format!("{}: {}", step.change, step.subjects.join(", "));
+        let message = format!("{}: {}", step.subjects.join(", "), step.change);
         findings.push(warning(format!("step {}", step.number), message, step.fix));
     }
 
@@ -43,7 +43,7 @@ pub(super) fn findings(installation: &Installation) -> Vec<DoctorFinding> {
     findings
 }
 
-fn warning(place: String, message: String, fix: &str) -> DoctorFinding {
+pub(super) fn warning(place: String, message: String, fix: &str) -> DoctorFinding {
     DoctorFinding {
         check: CHECK,
         severity: FindingSeverity::Warning,
@@ -55,31 +55,25 @@ fn warning(place: String, message: String, fix: &str) -> DoctorFinding {
 }
 
 fn store_steps(installation: &Installation) -> Vec<Step> {
-    let failed = |checks: &[&str]| {
-        let found = checks
-            .iter()
-            .filter(|check| installation.failed_checks.contains(check));
-        found.map(ToString::to_string).collect()
-    };
     let default_grace = installation.has_default_grace.then(|| "grace".to_owned());
 
     vec![
         Step {
             number: 1,
-            subjects: vec!["all runners and commands".to_owned()],
-            change: "the earlier version can't use the store after its migration",
+            subjects: vec!["runners and commands".to_owned()],
+            change: "those of the earlier version can't use the store after its migration",
             fix: "stop all runners, and back up the store. Check their retention, which will apply to the stored jobs too",
         },
         Step {
             number: 6,
-            subjects: failed(&["eviction", "persistence", "aof-replay", "dropped-writes"]),
-            change: "a Redis that can lose jobs is an urgent problem, and these checks have found that",
-            fix: "follow their fixes, or set accept_lossy_redis = \"on\" for jobs that you can afford to lose",
+            subjects: installation.lossy_redis_checks.clone(),
+            change: "a Redis that can lose jobs will be an urgent problem",
+            fix: "follow the fixes of these checks. For jobs that you can afford to lose, set HOURHAND_ACCEPT_LOSSY_REDIS=on instead",
         },
         Step {
             number: 15,
             subjects: Vec::from_iter(default_grace),
-            change: "the default of this setting rises to 35 s",
+            change: "its default rises to 35 s",
             fix: "if you have your own unit, container or pod, give a stopping runner 55 seconds",
         },
         Step {
@@ -89,14 +83,8 @@ fn store_steps(installation: &Installation) -> Vec<Step> {
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            change: "these tokens are bound to queues, but can run every handler",
-            fix: "replace them with tokens that have --kinds too",
-        },
-        Step {
-            number: 18,
-            subjects: failed(&["access"]),
-            change: "the Redis user needs the keys NAMESPACE:keyed:*, and this check has found a missing permission",
-            fix: "follow its fix",
+            change: "a token that is bound only to queues can run every handler",
+            fix: "replace each with one that has --kinds too",
         },
         Step {
             number: 20,
@@ -105,8 +93,8 @@ fn store_steps(installation: &Installation) -> Vec<Step> {
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            change: "these schedules keep firing, but a deploy or `cron add` refuses their expressions",
-            fix: "`hourhand cron show` has the remedy for each",
+            change: "a stored schedule keeps firing, but a deploy or `cron add` will refuse its ambiguous expression",
+            fix: "write the weekday's name instead of its number, and * instead of */1",
         },
     ]
 }
@@ -124,19 +112,19 @@ fn handler_steps(installation: &Installation) -> Vec<Step> {
         Step {
             number: 3,
             subjects: kinds_where(&|handler| handler.fleet.key_from.is_some()),
-            change: "jobs with an ordering key become dead letters if they would bypass [fleet.key], which these kinds have",
+            change: "a job with an ordering key will become a dead letter if it would bypass [fleet.key]",
             fix: "if their jobs have ordering keys, remove those or `from` first",
         },
         Step {
             number: 4,
             subjects: kinds_where(&|handler| !handler.grants.sql.is_empty()),
-            change: "mistakes with SQL values that gave a warning will fail the jobs of these kinds",
+            change: "mistakes with SQL values that gave a warning will fail the job",
             fix: "search the logs of their completed jobs for WARN, and correct the mistakes",
         },
         Step {
             number: 4,
             subjects: kinds_where(&has_older_sdk),
-            change: "these kinds have an earlier SDK, which can still change a value in silence",
+            change: "the earlier SDK can still change a value in silence",
             fix: "update your project's copy of the SDK, and rebuild them",
         },
         Step {
@@ -144,7 +132,7 @@ fn handler_steps(installation: &Installation) -> Vec<Step> {
             subjects: kinds_where(&|handler| {
                 handler.max_attempts == 1 && may_have_effects(handler)
             }),
-            change: "a stop or an outage after a request or a commit uses an attempt, and these kinds have only one",
+            change: "a stop or an outage after a request or a commit will use the job's only attempt",
             fix: "raise `attempts`, unless you prefer a dead letter to a repeat",
         },
         Step {
@@ -152,7 +140,7 @@ fn handler_steps(installation: &Installation) -> Vec<Step> {
             subjects: kinds_where(&|handler| {
                 installation.serves_releases && handler.schedule.is_some()
             }),
-            change: "the current release doesn't list the schedules of these kinds",
+            change: "the current release doesn't list their schedules",
             fix: "after the upgrade, deploy your unchanged directory once",
         },
     ]
@@ -191,8 +179,8 @@ fn refused_file_steps(installation: &Installation) -> Vec<Step> {
     let to_step = |error| Step {
         number: 12,
         subjects: vec![error],
-        change: "runners will refuse this file",
-        fix: "correct it before the upgrade",
+        change: "runners will refuse this handler",
+        fix: "correct it, and run the doctor again, because further steps may apply to it",
     };
     errors.into_iter().map(to_step).collect()
 }
@@ -212,19 +200,19 @@ fn database_steps(installation: &Installation) -> Vec<Step> {
         Step {
             number: 7,
             subjects: names_where(&|database| database.settings.outbox.is_some()),
-            change: "an outbox table will belong to one store, and these databases have one",
-            fix: "remove `outbox` from all other deployments, and give all runners the same address for the store",
+            change: "an outbox table will belong to one store, and its kinds will wait while it can't be read",
+            fix: "remove `outbox` from all other deployments, give all runners the same address for the store, and check `hold`",
         },
         Step {
             number: 8,
             subjects: names_where(&|database| database.may_need_time_zone),
-            change: "jobs can wait or fail if a server isn't in UTC, and these databases aren't, or can't be asked",
-            fix: "set their `time_zone`, to \"UTC\" if their columns hold UTC",
+            change: "the server isn't known to be in UTC, so handlers' jobs can wait or fail",
+            fix: "set `time_zone`, to \"UTC\" if the columns hold UTC",
         },
         Step {
             number: 9,
             subjects: names_where(&|database| database.dialect == Some(SqlDialect::Mysql)),
-            change: "jobs will use the server's isolation level in these databases",
+            change: "handlers will use the server's isolation level",
             fix: "check that the jobs suit it, or let them begin with `set session transaction isolation level read committed`",
         },
         Step {
@@ -233,7 +221,7 @@ fn database_steps(installation: &Installation) -> Vec<Step> {
                 database.dialect != Some(SqlDialect::Sqlite)
                     && database.settings.idle_timeout != DatabaseSettings::IDLE_TIMEOUT_DEFAULT
             }),
-            change: "`idle_timeout` will no longer end a running job's transaction in these databases",
+            change: "`idle_timeout` will no longer end a running job's transaction",
             fix: "to bound locks, lower the handlers' `timeout`",
         },
     ]
