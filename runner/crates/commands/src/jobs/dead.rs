@@ -226,7 +226,7 @@ impl DeadLetterGroups {
             return;
         }
 
-        let mut table = TextTable::new(&["count", column, "first", "last"]).without_wrapping();
+        let mut table = TextTable::new(&["count", column, "first", "last"]).without_truncation();
         for (key, group) in groups {
             table.add_row([
                 group.count.to_string(),
