@@ -1,6 +1,6 @@
 //! A low-latency connection for one small call at a time, such as the enqueue of one job. The
 //! caller itself writes the call and reads the reply. On the shared connection a background task
-//! does both, which suits many calls but slows a single one.
+//! does both, which suits many calls but slows a single one by about a seventh.
 //!
 //! This connection is only an optimisation. It is opened in the background at the second small
 //! call. While it is in use, being opened or broken, callers use the shared connection. A call
