@@ -76,21 +76,21 @@ fn the_doctor_lists_the_steps_that_apply_and_changes_nothing() {
 
         let before = fingerprint(&restored);
         let (code, found) = steps(&here, &["--strict"]);
-        assert_steps(
-            &found,
-            &[
-                "step 1:",
-                "step 3: order_payment:",
-                "step 4: order_payment: mistakes with SQL",
-                "step 4: order_payment: the earlier SDK",
-                "step 7: shop:",
-                "step 10: order_payment:",
-                "step 12:",
-                "step 15:",
-                OTHER_STEPS,
-            ],
-        );
-        assert!(found[6].contains("expected a semicolon"), "{found:#?}");
+        let mut expected = vec![
+            "step 1:",
+            "step 3: order_payment:",
+            "step 4: order_payment: mistakes with SQL",
+            "step 4: order_payment: the earlier SDK",
+            "step 7: shop:",
+            "step 10: order_payment:",
+            "step 12: handlers/cut.",
+            "step 15:",
+            OTHER_STEPS,
+        ];
+        if on == StoreKind::Redis {
+            expected.insert(4, "step 6: persistence:");
+        }
+        assert_steps(&found, &expected);
 
         // A runner migrates the embedded store itself.
         assert_eq!(code, Some(i32::from(on == StoreKind::Redis)));
@@ -126,7 +126,8 @@ fn the_doctor_asks_database_servers_for_their_time_zones() {
         &["step 1:", "step 8: shop:", "step 14: shop:", OTHER_STEPS],
     );
 
-    let (_, unchecked) = steps(&here, &["--handlers", "missing"]);
+    fs::remove_dir(here.handlers()).unwrap();
+    let (_, unchecked) = steps(&here, &[]);
     assert_steps(
         &unchecked,
         &["all steps: they can't be checked: cannot read the handlers directory"],

@@ -147,8 +147,13 @@ async fn load_handlers(
         return Ok(registry.snapshot());
     }
 
-    setup::check_handlers_dir(&dirs.handlers)
-        .map_err(|error| ActionError::usage(format!("{error:#}")))?;
+    if let Err(error) = dirs.handlers.read_dir() {
+        let dir = dirs.handlers.display();
+        return Err(ActionError::usage(format!(
+            "cannot read the handlers directory {dir}: {error}"
+        )));
+    }
+
     config.versions = dirs
         .cache_dir
         .map(|cache| HandlerVersionCache::for_directory(&cache, &dirs.handlers).read_only());
