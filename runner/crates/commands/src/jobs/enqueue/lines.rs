@@ -413,7 +413,7 @@ mod tests {
 
     #[test]
     fn a_line_without_end_is_not_kept_in_memory() {
-        let endless = io::repeat(b'x').take(64 << 20);
+        let endless = b"{".chain(io::repeat(b' ').take(64 << 20));
         let error = read(&test_parser(false), endless).1.expect_err("too long");
         assert!(
             error
