@@ -150,6 +150,16 @@ fn check_permissions(dir: &Path, role: PrivateDirOrAncestor, uid: u32) -> io::Re
     Ok(())
 }
 
+/// A temporary directory that no other user can read, for copies of stores and handlers.
+///
+/// # Errors
+/// When it cannot be made.
+pub fn temporary() -> io::Result<tempfile::TempDir> {
+    tempfile::Builder::new()
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()
+}
+
 /// Writes a file atomically, under a temporary name, so that neither a reader nor a crash finds half of it. `finish` is called
 /// before the rename.
 ///
@@ -200,6 +210,13 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use super::*;
+
+    #[test]
+    fn a_temporary_directory_is_closed_to_other_users() {
+        let dir = temporary().expect("a directory");
+        let mode = dir.path().metadata().expect("its metadata").mode();
+        assert_eq!(mode & 0o077, 0);
+    }
 
     #[test]
     fn a_directory_below_one_that_others_can_write_is_rejected() {

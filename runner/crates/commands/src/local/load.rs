@@ -17,6 +17,7 @@ use hourhand_handlers::{
 use hourhand_sandbox::{
     BACKGROUND_MEMORY_DIVISOR, HandlerFileFormat, Sandbox, SandboxConfig, is_development_build,
 };
+use hourhand_util::private_dir;
 use tempfile::TempDir;
 
 use super::TrialInputError;
@@ -130,7 +131,7 @@ impl LoadedHandlers {
     ) -> Result<Self, ActionError> {
         let cache_dir =
             hourhand_config::resolve_handler_dirs(&context.layers, &context.machine)?.cache_dir;
-        let dir = tempfile::tempdir()
+        let dir = private_dir::temporary()
             .map_err(|e| ActionError::failed(format!("cannot create a directory: {e}")))?;
 
         let mut sources = BTreeMap::new();

@@ -17,6 +17,7 @@ use hourhand_store::maintain::copy::{
     self, CANARY, CopyBaseline, CopyOptions, CopyPlan, CopyWriter, SCHEDULE, StoreInventory, TOKEN,
 };
 use hourhand_store::{ExportJobs, MaintenanceStore, QueueSelection, Retention, Store, StoreError};
+use hourhand_util::private_dir;
 
 use self::report::{CopyReportItem, StoreCopyReport};
 use self::runner_watch::{LiveRunnerDetector, all_leases, has_live_runner};
@@ -397,7 +398,7 @@ async fn open_stores(
             return Err(same_store_error());
         }
 
-        let dir = tempfile::tempdir().map_err(|error| {
+        let dir = private_dir::temporary().map_err(|error| {
             ActionError::failed(format!("cannot make a temporary directory: {error}"))
         })?;
         let from_url = url_for_dry_run(&from, &args.from, &dir.path().join("source.db"))?;

@@ -23,6 +23,7 @@ use hourhand_sandbox::{
     JournalRecorder, RecordedOutputs, SecretScrubber, StopSignal,
 };
 use hourhand_store::{JobRef, Store, StoredJournal};
+use hourhand_util::private_dir;
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
@@ -226,7 +227,7 @@ async fn load_module(
     let failed = |error: std::io::Error| {
         ActionError::failed(format!("cannot write the module to run: {error}"))
     };
-    let dir = tempfile::tempdir().map_err(failed)?;
+    let dir = private_dir::temporary().map_err(failed)?;
     let write = |name: &str, bytes: &[u8]| {
         let file = dir.path().join(name);
         fs::write(&file, bytes).map(|()| file).map_err(failed)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_config::{StoreSettings, setup};
 use hourhand_store::{DoctorFinding, FindingSeverity, Store, StoreDiagnostics, StoreError};
+use hourhand_util::private_dir;
 use tempfile::TempDir;
 
 use self::installation::Installation;
@@ -16,6 +17,9 @@ use crate::context::CommandContext;
 
 const CHECKS: [&str; 1] = ["upgrade"];
 pub(super) const CHECK: &str = CHECKS[0];
+
+const FILE_REMEDY: &str =
+    "follow the upgrade steps first, because other commands of this version migrate the file";
 
 /// A store of an earlier version, for reading.
 pub(super) struct OlderStore {
@@ -36,7 +40,7 @@ impl OlderStore {
             return Ok(None);
         }
 
-        let dir = tempfile::tempdir().map_err(|error| {
+        let dir = private_dir::temporary().map_err(|error| {
             ActionError::failed(format!(
                 "cannot make a directory for a copy of the store: {error}: set TMPDIR"
             ))
@@ -45,7 +49,7 @@ impl OlderStore {
         Ok(Some(Self {
             store,
             copy_dir: Some(dir),
-remedy: "follow the upgrade steps first, because any other command of this version migrates the file".to_owned(),
+            remedy: FILE_REMEDY.to_owned(),
         }))
     }
 
