@@ -94,9 +94,6 @@ fn the_doctor_lists_the_steps_that_apply_and_changes_nothing() {
 
         // A runner migrates the embedded store itself.
         assert_eq!(code, Some(i32::from(on == StoreKind::Redis)));
-        for flag in ["--repair", "--smoke"] {
-            assert_eq!(steps(&here, &[flag]), (Some(1), found.clone()));
-        }
         assert!(fingerprint(&restored) == before);
 
         here.ok(&["store", "migrate"]);

@@ -106,7 +106,9 @@ pub async fn run(context: &mut CommandContext, args: &DoctorArgs) -> Result<Exit
         .unwrap_or(SMOKE_TIMEOUT_MS);
 
     let settings = StoreSettings::resolve(&context.layers)?;
-    if let Some(older) = OlderStore::copy_of_file(&settings)? {
+    // A repair and a smoke job write, so they migrate an embedded store like any other command.
+    let only_reads = !args.repair && args.smoke.is_none();
+    if only_reads && let Some(older) = OlderStore::copy_of_file(&settings)? {
         return upgrade::run(context, args, older).await;
     }
 

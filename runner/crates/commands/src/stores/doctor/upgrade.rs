@@ -84,7 +84,7 @@ pub(super) async fn run(
     let (databases, database_findings) = databases::check_all(context, Some(&*older.store)).await;
 
     let mut out = DoctorReportOut::new(server.findings, server.facts, databases);
-    out.items.push(layout_finding(args, &older));
+    out.items.push(layout_finding(&older));
     out.items.extend(database_findings);
     out.items.extend(directories::check_all(context));
 
@@ -101,10 +101,9 @@ pub(super) async fn run(
     Ok(exit_code(args, &out, false))
 }
 
-/// It is an error unless a runner can start as things are, and the doctor has done all that it was asked for.
-fn layout_finding(args: &DoctorArgs, older: &OlderStore) -> DoctorFinding {
-    let is_asked_to_write = args.repair || args.smoke.is_some();
-    let severity = if older.is_redis() || is_asked_to_write {
+/// A runner migrates an embedded store itself, but refuses Redis.
+fn layout_finding(older: &OlderStore) -> DoctorFinding {
+    let severity = if older.is_redis() {
         FindingSeverity::Error
     } else {
         FindingSeverity::Warning
@@ -114,7 +113,7 @@ fn layout_finding(args: &DoctorArgs, older: &OlderStore) -> DoctorFinding {
         "layout",
         severity,
         "the store",
-        "it needs a migration, so the doctor has not checked, repaired or run its jobs",
+        "it needs a migration, so the doctor has not checked its jobs",
         &older.remedy,
     )
 }
