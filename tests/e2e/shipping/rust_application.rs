@@ -324,7 +324,7 @@ fn each_committed_job_writes_once_although_application_and_runner_are_killed() {
 }
 
 #[test]
-fn init_gives_a_workspace_one_copy_that_needs_only_serde() {
+fn init_gives_a_workspace_one_copy_with_few_dependencies() {
     let mut user = Newcomer::new();
     user.types(r"printf '[workspace]\nresolver = \0423\042 # ours\n' >Cargo.toml && cargo new --lib --vcs none types");
     check(
@@ -346,7 +346,7 @@ fn init_gives_a_workspace_one_copy_that_needs_only_serde() {
     assert_eq!(names("--workspace --depth 0"), "types\n");
     assert_eq!(
         names("--depth 2"),
-        "types hourhand-jobs hourhand-sdk-macros serde serde_json\n"
+        "types hourhand-jobs base64 hourhand-sdk-macros humantime serde serde_json\n"
     );
 }
 
